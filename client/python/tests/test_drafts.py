@@ -33,20 +33,6 @@ def test_save_that_cannot_succeed_is_refused_before_the_block(nodes, client, nam
     refuses("conflict", "claim", client, name)
 
 
-def test_commit_replaces_the_next_check_only_if_nothing_has_changed(nodes, client, name, monkeypatch):
-    monkeypatch.setattr("cairnstore._create.SERIES_GAP_SECONDS", 3600)
-    put(client, name, b"first", if_version=0)
-    with fails("conflict"), client.create(name, if_version=0):
-        pytest.fail("the block runs")
-    put(client, name, b"second")
-    with monkeypatch.context() as patch:
-        patch.delattr("cairnstore._create.Creation._check")
-        put(client, name, b"third")
-    nodes[1].client.claim(name)
-    with fails("conflict"), client.create(name):
-        pytest.fail("the block runs")
-
-
 def test_repeated_request_passes_the_check(client, name):
     for _ in range(2):
         put(client, name, b"once", if_version=0, request_id=name)

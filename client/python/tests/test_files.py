@@ -1,6 +1,7 @@
 """Files, directories and the operations on segments."""
 
 import io
+import mmap
 import os
 import pickle
 import shutil
@@ -15,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 import cairnstore
-from cairnstore._results import parse
+from cairnstore.sharded import ShardedCheckpoint
 from cluster import environment, fails, get, kill, output_of, put, python, read_until, started, wait_until
 
 
@@ -163,6 +164,28 @@ def test_machine_without_a_node_saves_and_loads(nodes, client, name, tmp_path):
     assert (client.show(name).owner, get(client, name)) == ("n2", b"uploaded")
 
 
+def test_patched_version_is_read_in_place_until_it_needs_a_descriptor(client, name, monkeypatch):
+    content = bytearray(os.urandom(8 << 20))
+    put(client, name, content)
+    content[5000:5003] = b"new"
+    with client.create(name) as file:
+        file.write(content + b"more")
+        file.truncate(10 << 20)
+    content = (content + b"more").ljust(10 << 20, b"\0")
+    with monkeypatch.context() as patch:
+        patch.delattr("tempfile.TemporaryFile")
+        with client.open(name, "r", encoding="latin-1", newline="") as text:
+            assert text.read(9000) == content[:9000].decode("latin-1")
+        file = client.open(name)
+        client.rm(name)
+        assert file.read() == content
+        assert (file.seek(5001), file.read(2)) == (5001, b"ew")
+    with file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
+        assert os.fstat(file.fileno()).st_nlink == 0
+        assert mapped[:] == Path(file.name).read_bytes() == content
+        assert file.read() == content[5003:]
+
+
 def test_open_never_returns_a_damaged_copy(client, name):
     content = os.urandom(2 << 20)
     put(client, name, content)
@@ -273,8 +296,14 @@ def test_key_limits_the_client(nodes, name):
             pytest.fail("the block runs for another's name")
 
 
-def test_name_without_a_version_has_the_head_0():
-    assert parse(cairnstore.Claimed, {"name": "job", "owner": "n1", "epoch": 2, "head": None}).head == 0
+def test_name_without_a_version_means_a_new_start(nodes, client, name, tmp_path):
+    # An agent registers its name, and this command leaves no state to save.
+    line = ["cairn", f"--endpoint={nodes[0].endpoint}", "run", name, f"--state={tmp_path}/state", "--", "true"]
+    subprocess.run(line, check=True)
+    assert (client.show(name).head, client.ls(name)[0].head, client.claim(name).head) == (0, 0, 0)
+    with fails("not_found"):
+        client.open(name)
+    assert not ShardedCheckpoint(name, client=client).claim()
 
 
 def test_error_survives_pickling(client, name):

@@ -3,6 +3,8 @@
 import os
 import signal
 import socket
+import subprocess
+import sys
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -12,7 +14,7 @@ import pytest
 
 import cairnstore
 from cairnstore import _executables, _pool
-from cluster import PACKAGE, WAIT_SECONDS_MAX, fails, get, output_of, put, python, wait_until
+from cluster import PACKAGE, WAIT_SECONDS_MAX, environment, fails, get, output_of, put, started, wait_until
 
 PRELUDE = """
 import os, signal, sys, threading, cairnstore
@@ -20,14 +22,24 @@ def put(content, **options):
     with cairnstore.create(NAME, **options) as file:
         file.write(content)
 def helper_pid():
-    return cairnstore._pool.helper_for("cairn", None, needs_umask=False).process.pid
+    return cairnstore._pool.helper_for("cairn", None, 120).pid
 """
 
 
 @pytest.fixture
 def job(nodes, name):
     """Starts an application with this code."""
-    return lambda code, first="": python(nodes[0], f"{first}\nNAME = {name!r}{PRELUDE}{textwrap.dedent(code)}")
+
+    def start(code, first="", namespaces=()):
+        unshare = ["unshare", "--map-root-user", *namespaces] if namespaces else []
+        if unshare and subprocess.run([*unshare, "true"]).returncode != 0:
+            pytest.skip("needs namespaces")
+        code = f"{first}\nNAME = {name!r}{PRELUDE}{textwrap.dedent(code)}"
+        # In a namespace, the process is another user than the one for whom the node has left a key.
+        key = {"CAIRN_KEY": nodes[0].dir / "application.key"} if unshare else {}
+        return started([*unshare, sys.executable, "-c", code], environment(nodes[0], **key))
+
+    return start
 
 
 @pytest.fixture
@@ -43,7 +55,7 @@ def endpoint_of(listener):
 
 
 def helper_pid():
-    return _pool.helper_for("cairn", None, needs_umask=False).process.pid
+    return _pool.helper_for("cairn", None, 120).pid
 
 
 def has_ended(pid):
@@ -72,7 +84,7 @@ def test_calls_follow_the_directory_the_environment_and_the_umask(nodes, name, t
     monkeypatch.chdir(tmp_path)
     cairnstore.load(f"{name}/n1", "state")
     assert (tmp_path / "state").read_text() == "state"
-    assert has_ended(earlier)
+    wait_until(lambda: has_ended(earlier))
     # A version from a stream has no mode of its own.
     assert os.system(f"echo state | cairn save {name}/stream -") == 0
     umask = os.umask(0o073)
@@ -81,6 +93,51 @@ def test_calls_follow_the_directory_the_environment_and_the_umask(nodes, name, t
     finally:
         os.umask(umask)
     assert (tmp_path / "stream").stat().st_mode & 0o777 == 0o604
+
+
+def test_calls_follow_a_directory_that_is_replaced(client, name, tmp_path, monkeypatch):
+    put(client, name, b"state")
+    for run in ("first", "second"):
+        (tmp_path / "current").mkdir()
+        monkeypatch.chdir(tmp_path / "current")
+        client.load(name, "state")
+        assert os.listdir((tmp_path / "current").rename(tmp_path / run)) == ["state"]
+
+
+@pytest.mark.parametrize("role", ["", "import ctypes; ctypes.CDLL(None).prctl(36, 1)"], ids=["plain", "subreaper"])
+def test_wait_for_all_children_ends(job, role):
+    code = f"""
+        put(b"first")
+        reaped = []
+        worker = os.fork() or os._exit(0)
+        signal.signal(signal.SIGALRM, lambda *_: sys.exit("a child is left"))
+        signal.alarm({WAIT_SECONDS_MAX})
+        try:
+            while True:
+                reaped.append(os.wait()[0])
+        except ChildProcessError:
+            print(worker in reaped, len(reaped), cairnstore.open(NAME).read())
+    """
+    with job(code, first=role) as process:
+        # A process that adopts orphans also reaps its helper.
+        assert output_of(process) == f"True {2 if role else 1} b'first'\n"
+
+
+def test_call_ends_while_another_thread_forks_workers(job):
+    code = """
+        spawn = os.posix_spawn
+        def spawn_beside_a_worker(*arguments, **options):
+            # The worker inherits both ends of every pipe and socket.
+            if not os.fork():
+                signal.pause()
+            return spawn(*arguments, **options)
+        os.posix_spawn = spawn_beside_a_worker
+        put(b"first")
+        print(cairnstore.open(NAME).read())
+        input()
+    """
+    with job(code) as process:
+        assert process.stdout.readline() == "b'first'\n"
 
 
 def test_refusal_is_raised_while_sigchld_is_ignored(job):
@@ -193,7 +250,7 @@ def test_killed_helper_fails_only_the_running_call(client, name, silent):
     with client.create(name) as file, ThreadPoolExecutor() as threads:
         file.write(b"work")
         running = threads.submit(cairnstore.Client(endpoint_of(silent)).rm, name)
-        with silent.accept()[0], fails("interrupted", "killed by signal 9") as caught:
+        with silent.accept()[0], fails("interrupted", "was killed during `cairn rm`") as caught:
             os.kill(helper_pid(), signal.SIGKILL)
             running.result()
     assert caught.value.outcome == "unknown"
@@ -209,7 +266,7 @@ def test_time_out_ends_a_stopped_helper_but_not_a_long_call(client, name, silent
             assert next(events).type == "relist"
             waiting = threads.submit(next, events)
             # Another key has another helper. Its time-out shows that the watch has waited for longer than its own.
-            other = _pool.helper_for("cairn", "unused", needs_umask=False).process.pid
+            other = _pool.helper_for("cairn", "unused", 120).pid
             os.kill(other, signal.SIGSTOP)
             try:
                 with fails("unavailable", "has not replied for 4 s"):
@@ -217,7 +274,27 @@ def test_time_out_ends_a_stopped_helper_but_not_a_long_call(client, name, silent
             finally:
                 put(client, name, b"")
         assert waiting.result().name == name
-    assert has_ended(other)
+    wait_until(lambda: has_ended(other))
+
+
+@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="needs FUSE")
+def test_time_out_ends_a_copy_from_a_hung_file_system(job, tmp_path):
+    (tmp_path / "hung").mkdir()
+    code = f"""
+        import ctypes
+        # No process answers the requests of this mount.
+        device = os.open("/dev/fuse", os.O_RDWR)
+        options = b"fd=%d,rootmode=40000,user_id=0,group_id=0" % device
+        assert ctypes.CDLL(None).mount(b"hung", b"{tmp_path}/hung", b"fuse", 0, options) == 0
+        try:
+            cairnstore.Client(timeout=5).save(NAME, "{tmp_path}")
+        except cairnstore.Error as error:
+            print(error.code, error.message)
+        os.close(device)
+        print(cairnstore.ls(NAME))
+    """
+    with job(code, namespaces=["--mount"]) as process:
+        assert output_of(process) == "unavailable a local file system has not replied for 5s\n[]\n"
 
 
 def test_each_call_starts_with_the_first_endpoint(nodes, client, name):

@@ -49,7 +49,7 @@ mod warnings;
 
 pub use accounts::{Account, Accounts};
 pub use attributes::{Attributes, Restorer};
-pub use document::describe_file;
+pub use document::{describe_file, describe_file_with};
 pub(crate) use entry::shown;
 pub use extended::Extended;
 pub(crate) use fingerprint::Fingerprint;
@@ -62,7 +62,7 @@ pub use pack::pack;
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
 pub use selection::{Pattern, Selection};
-pub(crate) use size::size_above;
+pub(crate) use size::SizeCheck;
 pub(crate) use stream::TarStream;
 pub use unpack::{unpack, unpack_as};
 pub use walk::{Found, Unread, open_root, walk_selected};

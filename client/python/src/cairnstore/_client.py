@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import io
 import os
 import tempfile
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -15,6 +16,7 @@ from . import _spool
 from ._create import Creation, save
 from ._error import Error, IgnoringSystemErrors, ignoring
 from ._lease import Lease
+from ._patched import PatchedFile
 from ._program import Program, command, file_operand, pairs
 from ._results import Claimed, Event, Loaded, Saved, Segment, Summary, Version, parse
 
@@ -90,7 +92,8 @@ class Client:
             key file, or the node on this machine.
         key: The path or the text of a key file. Default: `CAIRN_KEY`, or the local key of the node on this machine.
         timeout: Seconds to keep retrying; for saves and loads, the longest time without progress. Default: 30.
-        program: The path of `cairn`, or a name to find in this package's wheel or on PATH.
+        program: The path of `cairn`, or a name to find in this package's wheel or on PATH. It may be a wrapper, such
+            as a script that runs ssh.
     """
 
     def __init__(
@@ -194,13 +197,20 @@ class Client:
         # The path is one on the node's machine. On any other, a stranger could create it.
         if spool := _spool.find(self._program):
             # Without `peek`, the node would write a whole file for a patched copy.
-            (loaded,) = self._load(name, labels, version=version, peek=True)
-            if loaded["path"] and Path(loaded["path"]).is_relative_to(Path(spool).parent):
+            loaded, *patched = self._load(name, labels, version=version, peek=True)
+            paths = patched[0]["files"] if patched else [loaded["path"]]
+            if all(path and Path(path).is_relative_to(Path(spool).parent) for path in paths):
                 with IgnoringSystemErrors():
-                    return builtins.open(loaded["path"], mode, encoding=encoding, newline=newline)
+                    if not patched:
+                        return builtins.open(loaded["path"], mode, encoding=encoding, newline=newline)
+                    file = io.BufferedReader(PatchedFile(paths, patched[0]["extents"], spool))
+                    return io.TextIOWrapper(file, encoding, newline=newline) if encoding else file
         with tempfile.TemporaryFile(buffering=0, dir=spool) as download:
             # The version is selected again, because retention may have removed the one above.
-            self._load(name, labels, download.fileno(), version=version, out="-")
+            (loaded,) = self._load(name, labels, download.fileno(), version=version, out="-")
+            if (size := download.seek(0, os.SEEK_END)) != loaded["size"]:
+                message = f"{self._program.path} has passed {size} bytes of {name}, which has {loaded['size']}"
+                raise Error("io", message, "make the wrapper pass standard output unchanged")
             download.seek(0)
             return builtins.open(os.dup(download.fileno()), mode, encoding=encoding, newline=newline)
 

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, ClassVar, Literal
+from typing import IO, Any, Literal
 
-from . import _program, _spool
+from . import _spool
 from ._draft import Draft, FileDraft, PathDraft
 from ._error import Error
 from ._program import Program, command, file_operand
 
-#: Seconds for which a commit stands in for the check of an equal save that follows it directly.
-SERIES_GAP_SECONDS = 0.01
+#: Size up to which a file travels in its request, and needs no path. The helper parses equal arguments only once.
+INLINE_BYTES_MAX = 128 << 10
+
+
+class IncompleteError(Error):
+    """Ends the block of `create` without a save, but keeps the content as a failed save does."""
 
 
 def save(program: Program, name: str, path: str, flags: Mapping[str, object], file: int | None = None) -> Any:
@@ -39,22 +42,19 @@ class Creation:
     flags: Mapping[str, object]
     keep_unsaved: bool
 
-    #: The last file that was committed: its save, its spool, and the time.
-    _previous: ClassVar[tuple[Creation | None, str | None, float]] = None, None, 0.0
-
     @contextmanager
     def file(self, mode: str, encoding: str | None, newline: str | None) -> Iterator[IO[Any]]:
-        previous, spool, committed = Creation._previous
-        is_series = self == previous and committed > max(_program.last_start, time.monotonic() - SERIES_GAP_SECONDS)
-        if not is_series or self.flags.get("if_version") is not None:
-            spool = self._check("file")
-        with closing(FileDraft(spool)) as draft:
-            with draft.writing(mode, encoding, newline) as file:
-                yield file
+        with closing(FileDraft(self._check("file"))) as draft:
+            try:
+                with draft.writing(mode, encoding, newline) as file:
+                    yield file
+            except IncompleteError:
+                with self._protecting(draft) if draft.is_own else nullcontext():
+                    raise
             if draft.is_own:
                 with self._protecting(draft):
-                    self._save(file_operand(draft.path) if draft.path else "-", None if draft.path else draft.reader)
-                Creation._previous = self, spool, time.monotonic()
+                    path = draft.path if os.lseek(draft.reader, 0, os.SEEK_END) > INLINE_BYTES_MAX else None
+                    self._save(file_operand(path) if path else "-", draft.reader)
 
     @contextmanager
     def path(self, filename: str) -> Iterator[Path]:
@@ -63,7 +63,8 @@ class Creation:
             if draft.is_own:
                 with self._protecting(draft):
                     draft.check()
-                    self._save(file_operand(draft.path), None)
+                    with draft.path.open("rb") if draft.path.is_file() else nullcontext() as file:
+                        self._save(file_operand(draft.path), file.fileno() if file else None)
 
     def _check(self, content: Literal["file", "any"]) -> str | None:
         """Raises if the save would be refused now. Returns the spool for the draft."""

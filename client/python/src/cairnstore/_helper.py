@@ -8,43 +8,34 @@ from __future__ import annotations
 
 import array
 import os
-import re
 import select
+import signal
 import socket
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Generator
 from contextlib import suppress
-from dataclasses import dataclass
 
-from . import _executables
+from ._call import CHECK_OUTCOME, QUOTED_CHARACTERS_MAX, Call, started_before_fork
 from ._error import Error, IgnoringSystemErrors, log
-from ._process import READ_BYTES_MAX, Process, socket_pair
-from ._version import __version__
+from ._process import CLEANUP_SECONDS, READ_BYTES_MAX, wait_until
 
 #: Idle channels that are kept. Each has a thread and connections in the helper.
 IDLE_CHANNELS_MAX = 16
-#: Seconds between checks that a silent helper exists.
-CHECK_SECONDS = 0.25
-#: Seconds that the helper gets to clean up after a cancelled call, or to end.
-CLEANUP_SECONDS = 3.0
-#: Characters of the helper's output that an `Error` quotes.
-QUOTED_CHARACTERS_MAX = 1000
-
-_CHECK_OUTCOME = "check with show() whether the call took effect; the next call starts a new process"
 
 
-@dataclass
-class Call:
-    """A request and its time limits."""
+def socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Returns a socket that does not block, and its peer for another process."""
+    ours, theirs = socket.socketpair()
+    ours.setblocking(False)
+    return ours, theirs
 
-    verb: str
-    request: bytes
-    #: The descriptor for which `-` stands.
-    file: int | None
-    #: Seconds without a heartbeat after which the helper is killed.
-    silence_max: float
-    #: The value of `time.monotonic` at which even a call with heartbeats is given up.
-    deadline: float
+
+def read_waiting(source: socket.socket) -> str:
+    """Returns the text that has arrived on such a socket."""
+    try:
+        return source.recv(READ_BYTES_MAX).decode(errors="replace")
+    except (BlockingIOError, ConnectionError):
+        return ""
 
 
 class UndeliveredError(Exception):
@@ -52,23 +43,24 @@ class UndeliveredError(Exception):
 
 
 class Helper:
-    """A helper process. It ends when this object is released, and at the latest with this process."""
+    """A helper process. It ends when this object is released, and at the latest with this process.
+
+    It is no child of this process, unless that is PID 1 or a subreaper. It then ends after a few seconds by itself.
+    """
 
     _owner: int | None = None
 
-    def __init__(self, program: str, environment: Mapping[str, str]) -> None:
-        self._path = _executables.find(program)
+    def __init__(self, pid: int, control: socket.socket) -> None:
+        self.pid = pid
+        self._control = control
         self._idle: list[socket.socket] = []
-        self._has_replied = False
         self._last_output = ""
-        try:
-            self.process = Process([self._path, "serve", "--protocol=1"], environment)
-        except OSError as error:
-            if error.errno is None:
-                raise
-            message = f"cannot run {self._path}: {error.strerror}"
-            raise Error("no_program", message, _executables.INSTALL_HINT) from error
+        self._is_killed = False
+        self._is_adopted = self._is_running_child()
         self._owner = os.getpid()
+
+    def __str__(self) -> str:
+        return f"the helper process {self.pid} of cairnstore"
 
     def __del__(self) -> None:
         if self._owner is not None:
@@ -80,27 +72,32 @@ class Helper:
         self._owner = None
         if is_owner:
             with IgnoringSystemErrors():
-                self.process.socket.shutdown(socket.SHUT_RDWR)
-            if not self.process.wait(CLEANUP_SECONDS):
-                self.process.kill(CLEANUP_SECONDS)
-        for unused in (self.process.socket, *self._idle):
+                self._control.shutdown(socket.SHUT_WR)
+            if not self._is_killed and not wait_until(self._has_ended, CLEANUP_SECONDS):
+                self._kill()
+            if self._is_adopted:
+                wait_until(lambda: not self._is_running_child(), CLEANUP_SECONDS)
+        for unused in (self._control, *self._idle):
             unused.close()
 
     def call(self, call: Call) -> Generator[bytes, None, None]:
         """Yields the lines of the reply, up to that with the exit code. Closing the generator cancels the call."""
+        if self._is_killed:
+            raise UndeliveredError
+        request = b"cairn\0" + call.words
         channel = None
         try:
             channel = self._take_channel(call)
-            self._send(channel, call.request, call.file, call)
+            self._send(channel, len(request).to_bytes(4, "big") + request, call.file, call)
             lines = self._receive(channel, call)
             while not (line := next(lines)).startswith(b"="):
+                if line == b"!":
+                    raise UndeliveredError
                 yield line
                 self._check_owner()
             finished, channel = channel, None
         except ConnectionError:
             # The kernel resets a socket only if its peer has left bytes unread.
-            if not self._has_replied:
-                raise self._explain_end(call) from None
             raise UndeliveredError from None
         finally:
             if channel is not None:
@@ -113,7 +110,39 @@ class Helper:
 
     def _check_owner(self) -> None:
         if self._owner != os.getpid():
-            raise Error("invalid", "this call was started before a fork", "start the call in this process")
+            raise started_before_fork()
+
+    def _is_running_child(self) -> bool:
+        """Returns whether the helper is a child that runs. Reaps it if it has ended."""
+        with suppress(ChildProcessError):
+            return os.waitpid(self.pid, os.WNOHANG)[0] == 0
+        return False
+
+    def _has_ended(self) -> bool:
+        if self._control.fileno() < 0:
+            # The garbage collector has closed the socket first, which ends the helper.
+            return True
+        # The socket shows the end even if the id has a new process, but a forked child may keep it open.
+        poll = select.poll()
+        poll.register(self._control, select.POLLHUP)
+        return bool(poll.poll(0)) or not self._signal(0)
+
+    def _signal(self, number: int) -> bool:
+        """Sends a signal, and returns whether the process exists."""
+        try:
+            os.kill(self.pid, number)
+        except ProcessLookupError:
+            return False
+        except PermissionError:
+            # The application has given up its privileges since the start.
+            pass
+        return True
+
+    def _kill(self) -> None:
+        self._is_killed = True
+        if not self._has_ended():
+            self._signal(signal.SIGKILL)
+            wait_until(self._has_ended, CLEANUP_SECONDS)
 
     def _take_channel(self, call: Call) -> socket.socket:
         with suppress(IndexError):
@@ -121,7 +150,7 @@ class Helper:
         ours, theirs = socket_pair()
         with theirs:
             try:
-                self._send(self.process.socket, b"\0", theirs.fileno(), call)
+                self._send(self._control, b"\0", theirs.fileno(), call)
             except BaseException:
                 ours.close()
                 raise
@@ -145,42 +174,30 @@ class Helper:
             received = channel.recv(READ_BYTES_MAX)
             if not received:
                 raise self._explain_end(call)
-            self._has_replied = True
             *lines, rest = (rest + received).split(b"\n")
             yield from filter(None, lines)
 
     def _wait(self, waited: socket.socket, event: int, call: Call) -> None:
         """Waits until a socket is ready, and logs the helper's own output meanwhile."""
         poll = select.poll()
-        poll.register(self.process.socket, select.POLLIN)
+        poll.register(self._control, select.POLLIN)
         poll.register(waited, event)
-        # The silence is counted in waits, so that a suspension of the whole job does not count.
-        silence = 0.0
-        while silence < call.silence_max:
-            left = call.deadline - time.monotonic()
-            if left <= 0:
-                message = f"cairn {call.verb} did not finish in time"
-                raise Error("unavailable", message, "see `cairn cluster health`", True, "unknown")
-            ready = dict(poll.poll(min(left, CHECK_SECONDS) * 1000))
+        for ready in call.events(poll):
             self._check_owner()
-            if events := ready.get(self.process.socket.fileno()):
+            if events := ready.get(self._control.fileno()):
                 self._read_output()
                 if events & select.POLLHUP:
-                    poll.unregister(self.process.socket)
+                    poll.unregister(self._control)
             if waited.fileno() in ready:
                 return
-            if not ready:
-                silence += CHECK_SECONDS
-                # A forked child may keep the helper's end of a socket open.
-                if self.process.has_ended():
-                    raise self._explain_end(call)
-        self.process.kill(CLEANUP_SECONDS)
-        message = f"the helper process {self.process.pid} of cairnstore has not replied for {call.silence_max:g} s"
-        hint = f"look for a hung file system or for what has stopped the `cairn` process, and {_CHECK_OUTCOME}"
-        raise Error("unavailable", message, hint, True, "unknown")
+            # A forked child may keep the helper's end of a socket open.
+            if not ready and self._has_ended():
+                raise self._explain_end(call)
+        self._kill()
+        raise call.silent(str(self))
 
     def _read_output(self) -> None:
-        output = self.process.read()
+        output = read_waiting(self._control)
         self._last_output = (self._last_output + output)[-QUOTED_CHARACTERS_MAX:]
         for line in output.splitlines():
             level, _, text = line.strip().partition(" ")
@@ -205,30 +222,11 @@ class Helper:
 
     def _explain_end(self, call: Call) -> Error:
         """Returns the error for a call whose channel has closed without a result."""
-        has_ended = self.process.wait(min(CLEANUP_SECONDS, call.deadline - time.monotonic()))
+        has_ended = wait_until(self._has_ended, min(CLEANUP_SECONDS, call.deadline - time.monotonic()))
         self._read_output()
-        code = self.process.exit_code
         output = self._last_output.strip()
-        if not self._has_replied and output and (release := _release_of(self._path)) not in (None, __version__):
-            message = f"{self._path} is cairn {release}, which cannot serve cairnstore {__version__}"
-            hint = (
-                f"put `cairn` of release {__version__} first on PATH in place of {release}, or pass Client(program=...)"
-            )
-            return Error("no_program", message, hint)
-        helper = f"the helper process {self.process.pid} of cairnstore"
-        if has_ended and (code < 0 if code is not None else self._has_replied or not output):
-            message = f"{helper} was killed{f' by signal {-code}' if code else ''} during `cairn {call.verb}`"
-            hint = f"find out what has killed the `cairn` process, such as a lack of memory, and {_CHECK_OUTCOME}"
-            return Error("interrupted", message, hint, outcome="unknown")
-        hint = f"check that `{self._path} --version` prints cairn {__version__}"
-        return Error("internal", f"{helper} gave no result for `cairn {call.verb}`: {output}", hint, outcome="unknown")
-
-
-def _release_of(path: str) -> str | None:
-    """Returns the release of a `cairn` program, or `None` for any other program."""
-    process = Process([path, "--version"], os.environ)
-    with process.socket:
-        if not process.wait(CLEANUP_SECONDS):
-            process.kill(CLEANUP_SECONDS)
-        found = re.match(r"cairn (\S+)", process.read())
-    return found[1] if found else None
+        if has_ended:
+            self._is_killed = True
+            return call.killed(str(self), output)
+        message = f"{self} gave no result for `cairn {call.verb}`: {output}"
+        return Error("internal", message, CHECK_OUTCOME, outcome="unknown")

@@ -10,11 +10,14 @@ import atexit
 import os
 import re
 import threading
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from ._error import IgnoringSystemErrors
 from ._helper import Helper
+from ._launch import launch
+from ._wrapper import Wrapper
 
 #: Helpers that are kept. The oldest one is released first.
 HELPERS_MAX = 8
@@ -36,48 +39,52 @@ _VARIABLES = (
 
 
 class _Entry(NamedTuple):
-    helper: Helper
+    helper: Helper | Wrapper
     inherited: object
     umask: object
+    directory: str | None
 
 
 _entries: dict[tuple[str, str | None], _Entry] = {}
 _starting = threading.RLock()
+#: The mapping raises two exceptions for each unset variable, which a small save would notice.
+_environment: Mapping[bytes, bytes] = getattr(os.environb, "_data", os.environb)
 
 
-def helper_for(program: str, key: str | None, *, needs_umask: bool) -> Helper:
-    """Returns a helper that behaves like a program that is started now."""
+def helper_for(program: str, key: str | None, seconds: float, *, needs_umask: bool = False) -> Helper | Wrapper:
+    """Returns a helper that behaves like a program that is started now. A start may take `seconds`."""
     if helper := _find(program, key, needs_umask):
         return helper
     lock = _starting
     is_locked = lock.acquire(timeout=START_WAIT_SECONDS)
     try:
-        return _find(program, key, needs_umask) or _start(program, key)
+        return _find(program, key, needs_umask) or _start(program, key, seconds)
     finally:
         if is_locked:
             lock.release()
 
 
-def release(helper: Helper) -> None:
+def release(helper: Helper | Wrapper) -> None:
     """Gives a helper no further calls."""
     for settings, entry in _entries.copy().items():
         if entry.helper is helper:
             _entries.pop(settings, None)
 
 
-def _find(program: str, key: str | None, needs_umask: bool) -> Helper | None:
+def _find(program: str, key: str | None, needs_umask: bool) -> Helper | Wrapper | None:
     entry = _entries.get((program, key))
-    if entry is None or entry.inherited != _inherited() or entry.helper.process.has_ended():
+    if entry is None or entry.inherited != _inherited() or entry.directory != _directory_of(entry.helper):
         return None
     return None if needs_umask and entry.umask != _umask() else entry.helper
 
 
-def _start(program: str, key: str | None) -> Helper:
+def _start(program: str, key: str | None, seconds: float) -> Helper | Wrapper:
+    _entries.pop((program, key), None)
     before = _inherited(), _umask()
-    helper = Helper(program, os.environ.copy() if key is None else {**os.environ, "CAIRN_KEY": key})
+    helper, is_lasting = launch(program, {} if key is None else {"CAIRN_KEY": key}, seconds)
     # After a change by another thread, it is unknown which values the helper has.
-    if before == (_inherited(), _umask()):
-        _entries[program, key] = _Entry(helper, *before)
+    if is_lasting and before == (_inherited(), _umask()):
+        _entries[program, key] = _Entry(helper, *before, _directory_of(helper))
         for oldest in list(_entries)[:-HELPERS_MAX]:
             _entries.pop(oldest, None)
     return helper
@@ -86,9 +93,16 @@ def _start(program: str, key: str | None) -> Helper:
 def _inherited() -> object:
     place = None
     with IgnoringSystemErrors():
-        directory = os.stat(".")
-        place = directory.st_dev, directory.st_ino
-    return os.getpid(), os.geteuid(), os.getegid(), os.getgroups(), place, *map(os.environb.get, _VARIABLES)
+        place = os.getcwdb()
+    return os.getpid(), os.geteuid(), os.getegid(), os.getgroups(), place, *map(_environment.get, _VARIABLES)
+
+
+def _directory_of(helper: Helper | Wrapper) -> str | None:
+    """Returns a text that changes if a helper ends, or its directory is replaced. A `stat` could hang."""
+    if isinstance(helper, Helper):
+        with IgnoringSystemErrors():
+            return os.readlink(f"/proc/{helper.pid}/cwd")
+    return None
 
 
 def _umask() -> object:
@@ -100,7 +114,8 @@ def _forget_after_fork() -> None:
     global _starting
     _starting = threading.RLock()
     while _entries:
-        _entries.popitem()[1].helper.close()
+        if isinstance(helper := _entries.popitem()[1].helper, Helper):
+            helper.close()
 
 
 os.register_at_fork(after_in_child=_forget_after_fork)

@@ -13,21 +13,19 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from . import _pool
+from ._call import Call
 from ._error import Error
 from ._error import log as log
-from ._helper import Call, UndeliveredError
+from ._helper import UndeliveredError
 
 #: The program's default time-out, in seconds.
 TIMEOUT_SECONDS_DEFAULT = 30.0
 #: Seconds for which a helper may be silent, however short the time-out is. It sends two heartbeats a second.
 SILENCE_SECONDS_MIN = 5.0
-#: Size of the arguments of one call, in bytes. The program has the same limit.
-REQUEST_BYTES_MAX = 2 << 20
+#: Size of the arguments of one call, in bytes. The program has the same limit, which includes its name.
+REQUEST_BYTES_MAX = (2 << 20) - len("cairn\0")
 #: Helpers that a request is sent to, if they end before they have read it.
 DELIVERIES_MAX = 3
-
-#: The value of `time.monotonic` when this process last started a call.
-last_start = 0.0
 
 
 def command(verb: str, *operands: str, **flags: object) -> list[str]:
@@ -88,7 +86,7 @@ class Program:
         """Runs a command and returns its documents.
 
         Args:
-            file: The descriptor for which `-` stands.
+            file: The descriptor for which `-` stands, or that of the path to save.
             seconds_max: A limit that applies even while the command makes progress.
         """
         return list(self.stream(arguments, file=file, seconds_max=seconds_max))
@@ -97,22 +95,24 @@ class Program:
         self, arguments: list[str], *, file: int | None = None, seconds_max: float = math.inf
     ) -> Generator[Any, None, None]:
         """Runs a command and yields its documents as it prints them. Closing the generator cancels the command."""
-        global last_start
-        last_start = time.monotonic()
         silence_max = max(self.timeout or TIMEOUT_SECONDS_DEFAULT, SILENCE_SECONDS_MIN)
-        call = Call(arguments[0], self._encode(arguments), file, silence_max, last_start + seconds_max)
+        call = Call(arguments[0], self._encode(arguments), file, silence_max, time.monotonic() + seconds_max)
         for _ in range(DELIVERIES_MAX):
-            helper = _pool.helper_for(self.path, self.key, needs_umask=call.verb == "load")
+            helper = _pool.helper_for(
+                self.path, self.key, min(silence_max, seconds_max), needs_umask=call.verb == "load"
+            )
             try:
                 yield from _documents(helper.call(call))
                 return
             except UndeliveredError:
                 _pool.release(helper)
+            # The old helper ends before the next starts, so that a wait for all children can end in between.
+            del helper
         message = f"{DELIVERIES_MAX} helper processes of cairnstore have ended before they received the call"
         raise Error("unavailable", message, "find out what kills the `cairn` processes", retryable=True)
 
     def _encode(self, arguments: list[str]) -> bytes:
-        words = ["cairn"]
+        words = []
         if self.endpoints is not None:
             words.append(f"--endpoint={self.endpoints}")
         if self.timeout is not None:
@@ -124,7 +124,7 @@ class Program:
         if len(request) > REQUEST_BYTES_MAX:
             message = f"the arguments have {len(request)} bytes, more than the limit of {REQUEST_BYTES_MAX}"
             raise Error("invalid", message, "divide them among several calls")
-        return len(request).to_bytes(4, "big") + request
+        return request
 
 
 def _with_keywords(hint: str) -> str:
@@ -142,7 +142,7 @@ def _documents(reply: Generator[bytes, None, None]) -> Generator[Any, None, None
     error = None
     with closing(reply):
         for line in reply:
-            if line.startswith(b"1"):
+            if line.startswith(b"1{") or (line.startswith(b'2{"name":') and b'"schema_version":' in line):
                 yield json.loads(line[1:].decode())
             elif line.startswith(b"2warning: "):
                 log.warning("%s", line.decode().partition(" ")[2])

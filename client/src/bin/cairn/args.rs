@@ -137,6 +137,9 @@ pub(crate) enum Command {
         /// Version of the protocol that the package speaks.
         #[arg(long = "protocol", value_name = "N", value_parser = ["1"])]
         _protocol: String,
+        /// Serve from a new process, if standard output is the socket with this inode.
+        #[arg(long, value_name = "INODE")]
+        detach: Option<u64>,
     },
     /// Run a part of the Helm chart's pod.
     #[cfg(feature = "kubernetes")]

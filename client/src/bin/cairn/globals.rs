@@ -12,7 +12,7 @@ use crate::terminal::output::Format;
 /// Default of `--timeout`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
     /// Output format: a table, one JSON document, or one JSON object per line.
@@ -28,6 +28,9 @@ pub(crate) struct Globals {
     /// [default: 30s; none for watch, follow, run and node drain]
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Option<Duration>,
+    /// Run the command as a call of the Python package.
+    #[arg(long, hide = true)]
+    pub(crate) call: bool,
 }
 
 impl Globals {

@@ -61,9 +61,9 @@ fn main() -> ExitCode {
         Command::Ward(ward) => return agent::become_ward(ward),
         Command::Flush => return agent::flush(),
         Command::Database(database) => return agent::take_snapshot(&database),
-        Command::Serve { .. } => {
+        Command::Serve { detach, .. } => {
             log();
-            return Output::new(args.globals.output).exit_code(serve::run()).into();
+            return serve::run(detach, &args.globals).into();
         }
         #[cfg(feature = "kubernetes")]
         Command::Kubernetes { command: KubernetesCommand::Guard(guard) } => {
@@ -71,6 +71,10 @@ fn main() -> ExitCode {
         }
         command => Args { command, ..args },
     };
+    if args.globals.call {
+        log();
+        return serve::single::run(args).into();
+    }
     let output = Output::new(args.globals.output);
     let done = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => {

@@ -32,7 +32,17 @@ struct Document {
 
 /// Returns the attributes of the open file at `path`. Adds a warning if its extended attributes do not fit.
 pub fn describe_file(file: &File, path: &Path, warnings: &mut Vec<String>) -> Result<Stored, FileFault> {
-    let described = Attributes::read(file, &mut Accounts::default()).and_then(|read| read.describe(path, warnings));
+    describe_file_with(&mut Accounts::default(), file, path, warnings)
+}
+
+/// Works like [`describe_file`], with the names that `accounts` has cached.
+pub fn describe_file_with(
+    accounts: &mut Accounts,
+    file: &File,
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<Stored, FileFault> {
+    let described = Attributes::read(file, accounts).and_then(|read| read.describe(path, warnings));
     described.map_err(|error| FileFault::new("read the attributes of", path, &error))
 }
 

@@ -3,12 +3,13 @@
 //! For the calls of `cairn serve`:
 //!
 //! - `check`: refuses a save before its content exists; `node`: finds the node that will save it;
-//! - `held`: saves a file that the application may still hold.
+//! - `held`: saves a file that the application may still hold; `sized`: one that arrives through a wrapper.
 
 pub(crate) mod args;
 mod check;
 mod held;
 pub(crate) mod node;
+mod sized;
 pub(crate) mod spool;
 
 use std::io::{self, BufRead};
@@ -27,6 +28,7 @@ use tokio::sync::oneshot;
 
 use crate::commands::save::args::SaveArgs;
 use crate::commands::save::node::NodeCache;
+use crate::commands::save::sized::SizedStream;
 use crate::terminal::output::Output;
 use crate::terminal::progress::ProgressLine;
 use crate::terminal::report::Report;
@@ -42,10 +44,10 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<u8, Report> {
     let start = Instant::now();
-    if args.draft && args.file == Path::new("-") {
+    if args.draft && output.has_channel() && args.file == Path::new("-") {
         args.file = format!("/proc/self/fd/{}", output.passed_file()?.as_raw_fd()).into();
     }
-    let source = source_of(&args.file, args.take)?;
+    let source = source_of(&args.file, args.take, args.input_size)?;
     if args.file == Path::new("-") && !args.allow_empty && args.check.is_none() && is_stdin_empty().await {
         let hint = "check the command before the pipe, or save an empty version with --allow-empty";
         return Err(Report::invalid("standard input is empty, so nothing was saved", hint));
@@ -149,12 +151,15 @@ fn lack_of_copies(saved: &Saved, replicas: u8, down: &[NodeName]) -> String {
 }
 
 /// Interprets the `FILE|DIR|-` argument.
-fn source_of(file: &Path, take: bool) -> Result<Source, Report> {
+fn source_of(file: &Path, take: bool, input_size: Option<u64>) -> Result<Source, Report> {
     if file == Path::new("-") {
         if take {
             return Err(Report::invalid("standard input cannot be moved", "omit --move"));
         }
-        return Ok(Source::stream(io::stdin()));
+        return Ok(match input_size {
+            Some(size) => Source::stream(SizedStream::new(io::stdin(), size)),
+            None => Source::stream(io::stdin()),
+        });
     }
     if !file.is_dir() {
         return Ok(Source::File { path: file.to_owned(), take });

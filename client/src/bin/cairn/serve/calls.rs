@@ -1,7 +1,6 @@
 //! The thread of a channel, which parses and runs its calls like command lines.
 
 use std::convert::Infallible;
-use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -10,7 +9,10 @@ use std::time::Duration;
 use tokio::net::unix::pipe::Receiver;
 
 use super::connections::Connections;
-use crate::args::{self, Command};
+use super::lifetime::Lifetime;
+use super::parser::Parser;
+use super::workers::Workers;
+use crate::args::Args;
 use crate::terminal::channel::{Channel, Request};
 use crate::terminal::output::Output;
 use crate::terminal::report::Report;
@@ -18,29 +20,45 @@ use crate::terminal::waiting::Waiting;
 use crate::{CLEANUP_TIMEOUT, dispatch};
 
 /// Interval between the heartbeats of a call.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs calls until the caller closes the channel. An error means that the next call was not started.
-pub(super) fn serve(channel: &Arc<Channel>) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let served = runtime.block_on(run_all(channel));
+pub(super) fn serve(channel: &Arc<Channel>, lifetime: Lifetime) -> io::Result<()> {
+    let (runtime, workers) = Workers::start()?;
+    let served = runtime.block_on(run_all(channel, &workers, lifetime));
     runtime.shutdown_timeout(CLEANUP_TIMEOUT);
     served
 }
 
-async fn run_all(channel: &Arc<Channel>) -> io::Result<()> {
+async fn run_all(channel: &Arc<Channel>, workers: &Workers, lifetime: Lifetime) -> io::Result<()> {
     // This handle only reports readiness, so the socket can stay in blocking mode.
     let readiness = Receiver::from_owned_fd_unchecked(channel.as_fd().try_clone_to_owned()?)?;
-    let mut parser = args::command();
+    let mut parser = Parser::new();
     let mut connections = Connections::default();
+    // The first call is served even after the lifetime, so that every delivery can succeed.
+    let mut is_first = true;
     // Between calls the runtime has no work, so this read may block it.
-    while let Some(Request { words, file }) = channel.next_call()? {
+    while let Some(Request { words, file }) = channel.next_call(lifetime.left().filter(|_| !is_first))? {
+        is_first = false;
         let output = Output::of_call(Arc::clone(channel), file);
+        let args = match parser.parse(words) {
+            Ok(args) => args,
+            Err(report) => {
+                channel.end_call(output.exit_code(Err(report)));
+                continue;
+            }
+        };
+        let limit = Workers::limit_for(&args);
         // Dropping a command's future removes its temporary files.
         let done = tokio::select! {
             biased;
-            done = run(&mut parser, &words, &mut connections, &output) => done,
+            done = run(args, &mut connections, &output) => done,
             () = cancelled(channel, &readiness) => break,
+            report = workers.until_hung(limit) => {
+                // The caller then replaces this process, which is the only way to end that worker.
+                channel.refuse_calls();
+                Err(report)
+            }
             never = send_heartbeats(channel) => match never {},
         };
         channel.end_call(output.exit_code(done));
@@ -66,29 +84,9 @@ async fn cancelled(channel: &Channel, readiness: &Receiver) {
     }
 }
 
-async fn run(
-    parser: &mut clap::Command,
-    words: &[OsString],
-    connections: &mut Connections,
-    output: &Output,
-) -> Result<u8, Report> {
-    let args = args::try_parse(parser, words).map_err(|error| Report::usage(&error))?;
-    if !is_served(&args.command) {
-        return Err(Report::invalid("this command needs a process of its own", "run it with the `cairn` program"));
-    }
-    let connection = connections.take(&args.globals).await;
+async fn run(args: Args, connections: &mut Connections, output: &Output) -> Result<u8, Report> {
+    let connection = connections.take(&args).await;
     let done = dispatch(args, connection.client.clone(), &connection.node, output, &Waiting::default()).await;
     connections.keep(connection);
     done
-}
-
-/// Returns whether a command does without the signals and the standard streams of its process.
-fn is_served(command: &Command) -> bool {
-    match command {
-        Command::Save(save) => save.draft || save.check.is_some() || save.file.as_os_str() != "-",
-        Command::Load(_) | Command::Ls(_) | Command::Show(_) | Command::History(_) | Command::Watch(_) => true,
-        Command::Rm(_) | Command::Pin(_) | Command::Unpin(_) | Command::Spool => true,
-        Command::Claim(_) | Command::Renew(_) | Command::Release(_) => true,
-        _ => false,
-    }
 }

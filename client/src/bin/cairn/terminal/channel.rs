@@ -8,6 +8,7 @@
 //! | `1TEXT`, `2TEXT` | a line of standard output or standard error, as with `--output jsonl` |
 //! | empty | a heartbeat: the call is still running |
 //! | `=CODE` | the exit code, which ends the call |
+//! | `!` | the channel has expired, and has not read the request |
 //!
 //! The caller cancels a call by shutting down its side. The channel closes when the call has cleaned up.
 
@@ -20,7 +21,9 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, recv, recvmsg, send};
 
@@ -45,8 +48,17 @@ impl Channel {
         Ok(Self { socket, pending: Mutex::default() })
     }
 
-    /// Blocks until the next request has arrived. Returns `None` if the caller has closed the channel.
-    pub(crate) fn next_call(&self) -> io::Result<Option<Request>> {
+    /// Blocks until the next request has arrived. Returns `None` if the caller has closed the channel, or it expires.
+    pub(crate) fn next_call(&self, expiry: Option<Duration>) -> io::Result<Option<Request>> {
+        if let Some(left) = expiry {
+            let timeout = Timespec::try_from(left).map_err(io::Error::other)?;
+            let wait = || poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&timeout));
+            if left.is_zero() || retry_on_intr(wait)? == 0 {
+                // The caller may discard the line with the end of the previous reply. Its next request must then fail.
+                self.refuse_calls();
+                return (&self.socket).write_all(b"!\n").map(|()| None);
+            }
+        }
         let mut length = [0; 4];
         let (received, file) = receive_with_descriptor(&self.socket, &mut length)?;
         if received == 0 {
@@ -91,6 +103,12 @@ impl Channel {
     pub(crate) fn send_heartbeat(&self) {
         // A caller whose socket is full needs no heartbeat.
         let _ = send(&self.socket, b"\n", SendFlags::DONTWAIT);
+    }
+
+    /// Makes the current call the last one.
+    pub(crate) fn refuse_calls(&self) {
+        // This fails only if the channel is closed already.
+        let _ = self.socket.shutdown(Shutdown::Read);
     }
 
     /// Cancels the current call, and all later ones.

@@ -30,6 +30,7 @@ pub(crate) enum Format {
 
 pub(crate) struct Output {
     format: Format,
+    is_call: bool,
     /// The channel of a call of `cairn serve`. `None` for the standard streams of this process.
     channel: Option<Arc<Channel>>,
     passed_file: Option<Arc<File>>,
@@ -37,16 +38,26 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(format: Format) -> Self {
-        Self { format, channel: None, passed_file: None }
+        Self { format, is_call: false, channel: None, passed_file: None }
     }
 
     /// Creates the output of a call of `cairn serve`.
     pub(crate) fn of_call(channel: Arc<Channel>, passed_file: Option<File>) -> Self {
-        Self { format: Format::Jsonl, channel: Some(channel), passed_file: passed_file.map(Arc::new) }
+        Self { channel: Some(channel), passed_file: passed_file.map(Arc::new), ..Self::of_single_call() }
+    }
+
+    /// Creates the output of `cairn --call`.
+    pub(crate) fn of_single_call() -> Self {
+        Self { is_call: true, ..Self::new(Format::Jsonl) }
+    }
+
+    /// Returns whether the command is a call of the Python package.
+    pub(crate) fn is_call(&self) -> bool {
+        self.is_call
     }
 
     /// Returns whether the command runs in `cairn serve`.
-    pub(crate) fn is_call(&self) -> bool {
+    pub(crate) fn has_channel(&self) -> bool {
         self.channel.is_some()
     }
 

@@ -14,7 +14,7 @@ use clap::{ArgMatches, ValueEnum};
 
 use crate::values::{epoch, path, version};
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SaveArgs {
     /// Name to save under.
     pub(crate) name: Name,
@@ -66,6 +66,9 @@ pub(crate) struct SaveArgs {
     /// Promise to remove FILE after the save, so that it can become the node's copy. Only in `cairn serve`.
     #[arg(long, hide = true, conflicts_with = "take")]
     pub(crate) draft: bool,
+    /// Save standard input only if it has this size.
+    #[arg(long, hide = true, value_name = "BYTES")]
+    pub(crate) input_size: Option<u64>,
     /// Save nothing and ignore FILE. Fail if the state of the name rules the save out, and otherwise print the spool.
     #[arg(long, hide = true, value_enum, value_name = "CONTENT")]
     pub(crate) check: Option<CheckArg>,
@@ -79,7 +82,7 @@ pub(crate) enum CheckArg {
 }
 
 /// The choice of a directory's entries, shared by `save` and `run`.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SelectionArgs {
     /// Leave out the entries of a directory that match PATTERN: a name at any depth, such as '*.log', or a path from
     /// the saved directory, such as cache/tmp or /app.pid. Can be repeated.
@@ -97,7 +100,7 @@ impl From<SelectionArgs> for Selection {
 }
 
 /// Replication and retention options, shared by `save` and `run`.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CopiesArgs {
     /// Number of other nodes that must hold a durable copy.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(..=i64::from(REPLICAS_MAX)))]

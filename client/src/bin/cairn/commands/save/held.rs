@@ -2,22 +2,33 @@
 //!
 //! The file becomes the node's copy only if the kernel proves that no process can write to it. Otherwise it is copied.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use cairn_client::connection::Client;
 use cairn_client::files::source::SourceFile;
-use cairn_client::files::tree::describe_file;
+use cairn_client::files::tree::{Accounts, describe_file_with};
 use cairn_client::files::writers::{self, Writers};
 use cairn_client::protocol::api::file::INLINE_BYTES_MAX;
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
 use cairn_client::requests::spool::{Spool, Spooled};
+use cairn_store::attributes::Attributes;
 use cairn_store::segment::Kind;
 
 use super::node::NodeCache;
+
+/// Time for which the names of users and groups are cached.
+const ACCOUNTS_AGE_MAX: Duration = Duration::from_secs(60);
+
+thread_local! {
+    /// That cache, and the time of its creation.
+    static ACCOUNTS: RefCell<(Accounts, Instant)> = RefCell::new((Accounts::default(), Instant::now()));
+}
 
 /// Saves a file and leaves it in place. A *draft* is a file that its application removes after the save.
 pub(super) async fn save(
@@ -30,13 +41,13 @@ pub(super) async fn save(
     // The ordinary save at the end reports every problem with the file.
     if let Ok(file) = SourceFile::open(&path) {
         let mut warnings = Vec::new();
-        options.attributes = Some(describe_file(file.file(), &path, &mut warnings)?);
+        options.attributes = Some(describe(&file, &mut warnings)?);
         let with_warnings = |mut outcome: SaveOutcome| {
             outcome.warnings.extend(warnings);
             outcome
         };
         if let Some(memory) = read_small(&file) {
-            return client.save_bytes(options.with_source(memory).0).await.map(with_warnings);
+            return client.save_from_memory(options.with_source(memory).0).await.map(with_warnings);
         }
         if is_draft
             && is_unshared(&file)
@@ -59,6 +70,16 @@ pub(super) async fn take(client: &Client, options: SaveOptions<()>, path: PathBu
         outcome.warnings.push(format!("saved, but {}", FileFault::new("remove", file.path(), &error)));
     }
     Ok(outcome)
+}
+
+fn describe(file: &SourceFile, warnings: &mut Vec<String>) -> Result<Attributes, FileFault> {
+    ACCOUNTS.with_borrow_mut(|(accounts, created)| {
+        if created.elapsed() > ACCOUNTS_AGE_MAX {
+            *accounts = Accounts::default();
+            *created = Instant::now();
+        }
+        describe_file_with(accounts, file.file(), file.path(), warnings)
+    })
 }
 
 /// Reads a file that can travel in its request.

@@ -24,6 +24,11 @@ pub(super) struct SavingNode {
 pub(crate) struct NodeCache(RefCell<Option<SavingNode>>);
 
 impl NodeCache {
+    /// Returns whether the node is known to be on this machine.
+    pub(crate) fn is_local(&self) -> bool {
+        self.0.borrow().as_ref().is_some_and(|node| node.spool.is_some())
+    }
+
     /// Returns a node on this machine if an endpoint has one, and otherwise the node that replies.
     pub(super) async fn get(&self, client: &Client) -> Result<SavingNode, Error> {
         let node = match self.0.take().filter(|node| node.spool.as_ref().is_none_or(Spool::is_intact)) {

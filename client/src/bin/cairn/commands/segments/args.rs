@@ -95,7 +95,8 @@ pub(crate) struct LoadArgs {
     /// Give the loaded files to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
     pub(crate) owner: Option<Owner>,
-    /// Do not make the node write or keep a file. The printed path may be null, or may vanish at any time.
+    /// Do not make the node write or keep a file. The printed path may be null, or may vanish at any time. In a call,
+    /// the extents of a patched file follow.
     #[arg(long, hide = true, conflicts_with_all = ["out", "stale"])]
     pub(crate) peek: bool,
 }

@@ -9,12 +9,14 @@ use std::time::Instant;
 
 use cairn_client::connection::Client;
 use cairn_client::files::replaced::Replaced;
+use cairn_client::protocol::api::Loaded;
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::protocol::request_id;
 use cairn_client::requests::deliver;
 use cairn_client::requests::load::LoadOptions;
+use cairn_store::disk::{Disk, Extents};
 use cairn_store::name::Name;
-use cairn_store::segment::Version;
+use cairn_store::segment::{Kind, Version};
 
 use crate::commands::segments::args::{FromArg, LoadArgs};
 use crate::commands::segments::names::for_each;
@@ -86,6 +88,15 @@ fn place_in(dir: PathBuf, name: &Name, all: &BTreeSet<Name>) -> Result<PathBuf, 
     Ok(path)
 }
 
+/// Returns the extents of a patched file that the node has verified, if this user can read its data directory.
+fn extents_of(loaded: &Loaded) -> Option<Extents> {
+    if loaded.kind != Kind::File || deliver::has_own_file(&loaded.path) {
+        return None;
+    }
+    let disk = loaded.path.ancestors().map(Disk::unchecked).find(|disk| disk.toc(loaded.copy) == loaded.path)?;
+    disk.extents(loaded.copy).ok()?
+}
+
 async fn load(
     client: &Client,
     name: Name,
@@ -107,7 +118,7 @@ async fn load(
     let shown = out.clone().map(|out| if to_stdout { "-".into() } else { absolute(&out).unwrap_or(out) });
     let around = out.as_deref().filter(|_| !to_stream).and_then(destination::around_working_dir);
     let destination = match args.out {
-        Some(_) if to_stdout && output.is_call() => Some(deliver::Output::stream(output.passed_file()?)),
+        Some(_) if to_stdout && output.has_channel() => Some(deliver::Output::stream(output.passed_file()?)),
         Some(_) if to_stdout => Some(deliver::Output::stream(Stdout(Arc::clone(&closed)))),
         Some(_) if to_null => Some(deliver::Output::stream(io::sink())),
         Some(path) => {
@@ -166,6 +177,12 @@ async fn load(
         output.print_to_stderr(&view)?
     } else {
         output.print(&view)?
+    }
+    if args.peek
+        && output.is_call()
+        && let Some(extents) = extents_of(&loaded)
+    {
+        output.print_line(&extents)?;
     }
     if out.is_none() && !args.names.is_set() {
         destination::note_redirected_report(&loaded.name, output);
