@@ -9,7 +9,7 @@
 //! **Writing**, from the top layer down
 //! - `atomic_file`: creates a file or a directory beside its destination, and then renames it;
 //! - [`replaced`]: keeps the content that it replaces; [`sync`]: makes a tree durable;
-//! - `temporary`: the names and the removal of temporary files.
+//! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete.
 //!
 //! `blocking` runs such work on a thread that does not outlive its caller.
 
@@ -21,6 +21,7 @@ pub mod source;
 pub mod sqlite;
 pub mod sync;
 pub(crate) mod temporary;
+pub(crate) mod torn;
 pub mod tree;
 pub mod writers;
 

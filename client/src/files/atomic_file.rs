@@ -12,7 +12,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::files::replaced::{Replaced, move_database, remove_copy};
-use crate::files::{folder_of, rename_new, sqlite, sync_folder_of, taken, temporary};
+use crate::files::{folder_of, rename_new, sqlite, sync_folder_of, taken, temporary, torn};
 use crate::protocol::fault::{Fault, FileFault};
 
 pub(crate) use folder::AtomicFolder;
@@ -124,7 +124,8 @@ impl AtomicFile {
             let _ = fs::remove_file(&self.path);
         }
         self.path = PathBuf::new();
-        Ok(sync_folder_of(&self.target)?)
+        sync_folder_of(&self.target)?;
+        Ok(torn::unmark(&self.target)?)
     }
 }
 

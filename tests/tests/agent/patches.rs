@@ -141,9 +141,44 @@ fn standby_moves_a_modified_or_torn_copy_aside() {
 
     // A kill in the middle of a patch leaves its marker.
     standby.kill();
-    fs::write(app.home("n2").join(".state.cairn-patching"), "").unwrap();
+    fs::write(app.home("n2").join(".state.cairn-torn"), "").unwrap();
     app.until_followed(&app.agent("n2"), "n1", "n2");
     assert_eq!(aside(), 2);
+}
+
+#[test]
+fn standby_that_stops_before_it_has_marked_a_patch_keeps_no_copy_at_its_restart() {
+    let (app, _owner, standby) = App::start(false);
+    let mark = app.home("n2").join(".state.cairn");
+    let older = fs::read(&mark).unwrap();
+    app.change("n1", "printf second 1<> $DATA");
+    app.until_followed(&standby, "n1", "n2");
+    until("the mark is written", || (fs::read(&mark).unwrap() != older).then_some(()));
+    fs::write(&mark, older).unwrap();
+    standby.signal(Signal::TERM);
+    standby.end().expect(0);
+
+    app.change("n1", "printf third 1<> $DATA");
+    until("the change is saved", || (app.newest("n1").1 == contents(&app.data("n1"))).then_some(()));
+    app.until_followed(&app.agent("n2"), "n1", "n2");
+    assert!(!app.home("n2").join("state.replaced").exists());
+}
+
+#[test]
+fn stopped_standby_marks_its_directory_as_saved_unless_it_was_modified() {
+    let (app, _owner, standby) = App::start(true);
+    let stop = |standby: Agent| {
+        standby.signal(Signal::TERM);
+        standby.end().expect(0);
+        let mark = fs::read(app.home("n2").join(".state.cairn")).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&mark).unwrap()["left"].clone()
+    };
+    let saved = stop(standby);
+    assert!(saved.is_object());
+    let mut standby = app.agent("n2");
+    standby.until("applied");
+    fs::write(app.home("n2").join("state/notes"), "mine").unwrap();
+    assert_eq!(stop(standby), saved);
 }
 
 #[test]

@@ -142,7 +142,32 @@ fn directory_of_the_image_stays_complete_if_the_load_is_killed() {
         // The link leads to the only other file.
         let is_complete = |folder: &Path| namespace.path(&folder.join("link")).exists();
         assert!(is_complete(state) || is_complete(&state.with_extension("replaced")));
+        let is_partial =
+            namespace.path(state).exists() && !is_complete(state) && !namespace.path(&state.join("new")).exists();
+        assert!(!is_partial || namespace.path(&state.with_file_name(".state.cairn-torn")).exists());
     });
+}
+
+#[test]
+fn half_removed_directory_is_not_saved_until_a_load_replaces_it() {
+    let cluster = CLUSTER.get();
+    let home = prepare(&cluster, "torn");
+    fill_image(&home);
+    let Some((namespace, state)) = container(&home) else { return };
+    // The file can be copied, but only its owner can remove it from a sticky directory.
+    let inner = namespace.path(&state.join("inner"));
+    fs::set_permissions(&inner, fs::Permissions::from_mode(0o1777)).unwrap();
+    for path in [inner.join("notes"), inner] {
+        chown(path, Some(4711), Some(4711)).unwrap();
+    }
+    Run::of(&mut namespace.enter(&wrapped(&UNPRIVILEGED, &load(&cluster, "torn", &state)))).expect(1);
+
+    let mut save = cluster.command("n1", ["save", "torn", "--replicas", "0"]);
+    save.arg(&state);
+    let refused = Run::of(&mut namespace.enter(&save)).expect(1);
+    assert!(refused.stderr.contains("is incomplete"), "{refused:?}");
+    Run::of(&mut namespace.enter(&load(&cluster, "torn", &state))).expect(0);
+    Run::of(&mut namespace.enter(&save)).expect(0);
 }
 
 #[test]

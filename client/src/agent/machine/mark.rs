@@ -36,7 +36,7 @@ pub struct Mark {
     /// than the path.
     #[serde(default)]
     pub snapshot: Option<u64>,
-    /// The state that the last command left, if it was saved.
+    /// The state that the last command or load left, if a version has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Left>,
     /// The versions that this agent has pinned.
@@ -44,12 +44,12 @@ pub struct Mark {
     pub pins: BTreeSet<Version>,
 }
 
-/// A state that a command left at its end, and that became a version.
+/// A state that a version has: the saved last state of a command, or the copy of a standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Left {
     /// The registration of the name.
     pub segment: SegmentId,
-    /// The epoch in which it was saved.
+    /// The epoch in which it was saved or loaded.
     pub epoch: Epoch,
     /// The [`Print::content`] of the path.
     pub content: u64,
@@ -104,7 +104,7 @@ impl Mark {
         }
     }
 
-    /// Returns whether the state with this fingerprint is the saved last state of a command. A name that was removed
+    /// Returns whether the state with this fingerprint was saved as a version, or loaded from one. A name that was removed
     /// or restored since may have lost that version.
     pub fn is_saved(&self, print: Print, seen: &Seen) -> bool {
         let is_kept = |left: Left| left.segment == seen.segment && left.epoch.generation() == seen.epoch.generation();

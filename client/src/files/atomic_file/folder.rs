@@ -15,7 +15,7 @@ use crate::files::sync::sync_tree;
 use crate::files::temporary::{self, discard};
 use crate::files::tree::walk::{Found, walk};
 use crate::files::tree::{Fingerprint, check_unmounted};
-use crate::files::{folder_of, sqlite, sync_folder_of, taken};
+use crate::files::{folder_of, sqlite, sync_folder_of, taken, torn};
 use crate::protocol::fault::{Fault, FileFault};
 
 /// A temporary directory next to its destination, private to this user. It is removed if dropped before it is
@@ -66,7 +66,8 @@ impl AtomicFolder {
             Err(error) => return Err(self.failed(&error).into()),
         }
         replaced.set_written(content);
-        Ok(sync_folder_of(&self.target)?)
+        sync_folder_of(&self.target)?;
+        Ok(torn::unmark(&self.target)?)
     }
 
     /// Returns whether the directory at the target can be removed without losing data: it is unmodified since it was

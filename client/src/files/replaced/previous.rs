@@ -26,6 +26,11 @@ impl Replaced {
         self.set_written(Fingerprint::of(path).ok());
     }
 
+    /// Returns whether the directory at `path` is still as the last load has written it.
+    pub fn is_unchanged(&self, path: &Path) -> bool {
+        self.written().is_some_and(|written| Fingerprint::of(path).is_ok_and(|now| now == written))
+    }
+
     /// Takes the path at which the previous content was kept. Returns `None` if there was no content worth keeping,
     /// or if the path has already been taken.
     pub fn take(&self) -> Option<PathBuf> {

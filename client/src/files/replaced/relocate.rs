@@ -17,8 +17,8 @@ use crate::files::sync::sync_tree;
 use crate::files::temporary::Folder;
 use crate::files::tree::walk::open_root;
 use crate::files::tree::{Fingerprint, remove};
-use crate::files::{rename_new, sync_folder_of};
-use crate::protocol::fault::Cause;
+use crate::files::{rename_new, sync_folder_of, torn};
+use crate::protocol::fault::{Cause, FileFault};
 
 /// Maximum nesting depth of directories.
 const DEPTH_MAX: u32 = 256;
@@ -27,7 +27,8 @@ const ATTRIBUTE_BYTES_MAX: usize = 1 << 16;
 
 /// Moves `from` to the unused name `to` in the same directory.
 ///
-/// If the process is killed, the content is complete under one of the names. A part of it may then remain at `from`.
+/// If the process is killed, the content is complete under one of the names. A part of it may then remain at `from`,
+/// which is marked as torn.
 pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
     match rename_new(from, to) {
         Err(error) if error.kind() == ErrorKind::CrossesDevices && fs::symlink_metadata(from)?.is_dir() => {}
@@ -41,10 +42,13 @@ pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
         return Err(io::Error::other("it cannot be renamed, and changed while it was copied"));
     }
     rename_new(copy.path(), to)?;
-    sync_folder_of(to).map_err(|fault| io::Error::other(fault.message))?;
+    let failed = |fault: FileFault| io::Error::other(fault.message);
+    torn::mark(from)?;
+    sync_folder_of(to).map_err(failed)?;
     remove(from).map_err(|error| {
         io::Error::new(error.kind(), format!("{}; its complete content is at {}", Cause(&error), to.display()))
-    })
+    })?;
+    sync_folder_of(from).and_then(|()| torn::unmark(from)).map_err(failed)
 }
 
 /// Returns a path to an open directory that stays valid if another user replaces the directory by a link.

@@ -28,7 +28,7 @@ use crate::files::replaced::{Replaced, put_aside};
 use crate::files::temporary::discard;
 use crate::files::tree::image::{Index, Update};
 use crate::files::tree::{Attributes, Fingerprint};
-use crate::files::{sqlite, sync_folder_of, writers};
+use crate::files::{sqlite, sync_folder_of, torn, writers};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::fetch::{ChangeFetch, FetchError};
 
@@ -39,7 +39,6 @@ const SIZE_MIN: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct InPlace {
     path: PathBuf,
-    marker: PathBuf,
     applied: Arc<Mutex<Option<Applied>>>,
     /// Held by the thread of a patch, which outlives a load that is cancelled.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -76,9 +75,9 @@ enum Unpatched {
 }
 
 impl InPlace {
-    /// Describes the output at `path`. The file `marker` exists while the output is patched.
-    pub fn new(path: PathBuf, marker: PathBuf) -> Self {
-        Self { path, marker, applied: Arc::default(), turn: Arc::default() }
+    /// Describes the output at `path`.
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, applied: Arc::default(), turn: Arc::default() }
     }
 
     /// Waits until no patch is being written.
@@ -89,6 +88,11 @@ impl InPlace {
     /// Returns whether the next load may be a patch.
     pub fn has_version(&self) -> bool {
         self.lock().is_some()
+    }
+
+    /// Returns the digest of the version in the output, if that is known.
+    pub fn digest(&self) -> Option<Digest> {
+        self.lock().as_ref().map(|applied| applied.table().digest())
     }
 
     /// Records that the output is about to be changed, so that the next load replaces it.
@@ -104,43 +108,33 @@ impl InPlace {
         Some((index, table.table().digest(), table.table().size()))
     }
 
-    /// Moves the output aside if its last patch was not completed. Returns whether it was not.
+    /// Moves the output aside if it is torn. Returns whether it was torn.
     pub fn put_torn_aside(&self) -> Result<bool, FileFault> {
-        if !self.is_torn() {
+        if !torn::is_marked(&self.path) {
             return Ok(false);
         }
         if let Some(aside) = put_aside(&self.path)? {
             tracing::warn!(
-                "the last patch of {} was not completed: moved it to {}",
+                "the last load into {} was not completed: moved it to {}",
                 self.path.display(),
                 aside.display()
             );
         }
-        self.remove_marker().map(|()| true)
+        torn::unmark(&self.path).map(|()| true)
     }
 
     /// Deletes the output if its last patch was not completed. Moving it aside could evict a copy with unsaved changes.
     fn delete_torn(&self) -> Result<(), FileFault> {
-        if !self.is_torn() {
+        if !torn::is_marked(&self.path) {
             return Ok(());
         }
         discard(&self.path).map_err(|error| FileFault::new("remove", &self.path, &error))?;
         sync_folder_of(&self.path)?;
-        self.remove_marker()
-    }
-
-    fn is_torn(&self) -> bool {
-        fs::symlink_metadata(&self.marker).is_ok()
-    }
-
-    fn remove_marker(&self) -> Result<(), FileFault> {
-        fs::remove_file(&self.marker).map_err(|error| FileFault::new("remove", &self.marker, &error))
+        torn::unmark(&self.path)
     }
 
     /// Records that a version with this table was delivered whole.
     pub(super) fn set(&self, table: BlockTable, form: Option<Form>) {
-        // Usually there is no marker.
-        let _ = fs::remove_file(&self.marker);
         *self.lock() = form.map(|form| Applied { table: TableTracker::new(table), form, stamp: stamp(&self.path) });
     }
 
@@ -172,7 +166,7 @@ impl InPlace {
                 Form::Image(index) => patching.image(index, &permissions, &replaced).await,
             };
             fetch.end().await;
-            if let Err(error) = patched.and_then(|()| Ok(fs::remove_file(&self.marker)?)) {
+            if let Err(error) = patched.and_then(|()| torn::unmark(&self.path).map_err(Unpatched::File)) {
                 tracing::info!("cannot patch {}, so it is loaded whole: {error}", self.path.display());
                 let removed = match error {
                     Unpatched::Used => self.put_torn_aside().map(drop),
@@ -227,7 +221,7 @@ impl Patching<'_> {
         if writers::is_open_elsewhere(&file) || sqlite::sidecars(&self.output.path).iter().any(|file| file.exists()) {
             return Err(Unpatched::Used);
         }
-        File::create_new(&self.output.marker)?;
+        torn::mark(&self.output.path)?;
         file.set_len(self.patch.size())?;
         for Edit { bytes, .. } in self.patch.edits().iter().filter(|edit| edit.is_hole) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
@@ -249,7 +243,7 @@ impl Patching<'_> {
         let check = |index: &Index| if index.describes(path) { Ok(()) } else { Err(Unpatched::Used) };
         let (root, new) = (self.open(OFlags::DIRECTORY)?, self.index(old).await?);
         check(old)?;
-        File::create_new(&self.output.marker)?;
+        torn::mark(&self.output.path)?;
         let mut update = Update::begin(&root, path, permissions.owner, old, &new).map_err(Unpatched::File)?;
         let wanted = update.wanted(&changed);
         let write = |bytes: &[u8], offset| update.write(bytes, offset).map_err(Unpatched::File);

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use cairn_store::attributes::Attributes;
 use cairn_store::id::Incarnation;
 use cairn_store::node::Role;
-use cairn_store::segment::{Ack, Kind, SIZE_MAX};
+use cairn_store::segment::{Ack, Kind};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -25,7 +25,8 @@ use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
 use crate::connection::{Client, Contact, Session, too_old};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
-use crate::files::tree::{describe_file, size_above};
+use crate::files::torn;
+use crate::files::tree::describe_file;
 use crate::protocol::api::file::{Inline, Save, SaveDetails};
 use crate::protocol::api::{Code, Error, Hello, SaveRequest, Saved};
 use crate::protocol::fault::{Fault, FileFault};
@@ -139,10 +140,8 @@ impl SaveJob {
             }
             Source::Stream(stream) => job.supply = Some(StreamSource::Stream(stream)),
             Source::Tree(path) => {
-                let (root, selected) = (path.clone(), selection.clone());
-                if let Some(size) = blocking(move || size_above(&root, &selected, SIZE_MAX)).await? {
-                    check_size(path.display(), size)?;
-                }
+                let root = path.clone();
+                blocking(move || torn::check(&root)).await??;
                 job.request.kind = Kind::Tree;
                 job.supply = Some(StreamSource::Tree(path, selection));
             }
@@ -438,6 +437,7 @@ impl SaveJob {
 /// Opens a file to save. Also returns its attributes, and a warning about those that are left out.
 fn open_file(path: &Path) -> Result<(SourceFile, Attributes, Vec<String>), Fault> {
     let file = SourceFile::open(path)?;
+    torn::check(path)?;
     check_size(path.display(), file.size())?;
     let mut warnings = Vec::new();
     let attributes = describe_file(file.file(), path, &mut warnings)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_client::agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
 use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles};
-use cairn_client::agent::machine::{Exit, Machine, Mark, Note, Print, Topic};
+use cairn_client::agent::machine::{Event, Exit, Held, Left, Machine, Mark, Note, Print, Topic};
 use cairn_client::connection::Client;
 use cairn_client::files::replaced::{self, Replaced};
 use cairn_client::files::tree::Owner;
@@ -19,6 +19,7 @@ use cairn_client::protocol::lease::{Alarm, Moment, Term};
 use cairn_client::requests::deliver::InPlace;
 use cairn_client::requests::load::LoadOptions;
 use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Kind, Version};
@@ -67,6 +68,26 @@ pub(super) enum End {
     NodeReplaced,
 }
 
+/// Completes the mark of a stopped standby, so that the next agent recognises its copy.
+async fn mark_copy<W: Workload>(host: &LinuxHost<'_, W>) {
+    let Some(before) = host.state.read_mark().filter(|mark| mark.held == Held::Copy) else { return };
+    // A load may have completed while the agent was stopping.
+    let mut mark = Mark { digest: host.output.digest().or(before.digest), ..before.clone() };
+    // The fingerprint that a load stores on a directory needs extended attributes, and differs in another user
+    // namespace. The comparison comes last, so that it notices any write that `print` includes.
+    if let Some((segment, epoch)) = host.seen.get()
+        && let Some(print) = host.state.look().await.filter(|print| print.content != 0)
+        && host.replaced.is_unchanged(host.state.path())
+    {
+        mark.left = Some(Left { segment, epoch, content: print.content });
+    }
+    if mark != before
+        && let Err(fault) = host.state.write_mark(&mark)
+    {
+        tracing::warn!("{fault}");
+    }
+}
+
 /// Runs an agent until it ends. Must be called on the main thread: the guard dies with the thread that started it.
 pub(super) async fn run_agent(
     config: AgentConfig,
@@ -87,7 +108,7 @@ pub(super) async fn run_agent(
         has_command: workload.is_visible(),
         has_snapshot: config.settings.live_snapshot,
     };
-    let output = InPlace::new(state.path().into(), state.hidden(".cairn-patching"));
+    let output = InPlace::new(state.path().into());
     if output.put_torn_aside().map_err(Fault::from)? {
         state.create_folder().map_err(Fault::from)?;
     }
@@ -101,6 +122,7 @@ pub(super) async fn run_agent(
         status: StatusReporter::new(home.spool.dir(), &config.name, config.settings.every),
         is_standby: config.settings.standby,
         phase: Cell::default(),
+        seen: Cell::default(),
         replaced: Replaced::default(),
         name: config.name.clone(),
         output,
@@ -120,6 +142,7 @@ pub(super) async fn run_agent(
     // A patch that ended with this process would leave the path torn.
     host.output.until_idle().await;
     let Some(exit) = exit else { return Ok(End::NodeReplaced) };
+    mark_copy(&host).await;
     match exit {
         Exit::Done => Ok(End::Done),
         Exit::Fault(fault) => Err(fault.into()),
@@ -149,6 +172,8 @@ struct LinuxHost<'a, W> {
     notes: Notes,
     status: StatusReporter,
     is_standby: bool,
+    /// The name's registration and epoch at the last look-up.
+    seen: Cell<Option<(SegmentId, Epoch)>>,
     /// The phase last reported to systemd.
     phase: Cell<&'static str>,
 }
@@ -211,6 +236,9 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
     }
 
     fn observe(&self, step: &MachineStep<'_>) {
+        if let Event::Seen(seen, _) = step.event {
+            self.seen.set(seen.as_ref().map(|seen| (seen.segment, seen.epoch)));
+        }
         self.status.update(step.machine);
         self.notify(step.machine);
         self.workload.observe(step);
