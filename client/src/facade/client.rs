@@ -95,7 +95,7 @@ impl Client {
         let options = options.into_inner(parse(name)?, source.into()).await?;
         let done = match options.with_source(()) {
             (options, Resolved::Files(source)) => self.0.save_version(options.map_source(|()| source)).await,
-            (options, Resolved::Memory(bytes)) => self.0.save_bytes(options.map_source(|()| bytes)).await,
+            (options, Resolved::Memory(bytes)) => self.0.save_from_memory(options.map_source(|()| bytes)).await,
         };
         let done = done.map_err(Error::wrap)?;
         Ok(Saved { inner: done.saved, is_degraded: done.under_replicated, warnings: done.warnings })

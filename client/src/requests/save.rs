@@ -280,16 +280,10 @@ impl Client {
     }
 
     /// Works like [`Client::save_version`], for content in memory.
-    #[doc(hidden)]
-    pub async fn save_bytes(&self, options: SaveOptions<InMemory>) -> Result<SaveOutcome, Fault> {
-        let omissions = Omissions::of(&options, false);
-        omissions.report(self, self.save_from_memory(options).await).await
-    }
-
-    /// Works like [`Client::save_version`], for content in memory, but does not warn about an unfinished upgrade.
     pub async fn save_from_memory(&self, options: SaveOptions<InMemory>) -> Result<SaveOutcome, Fault> {
         let may_degrade = options.may_degrade;
-        self.complete(SaveJob::in_memory(options), may_degrade).await
+        let omissions = Omissions::of(&options, false);
+        omissions.report(self, self.complete(SaveJob::in_memory(options), may_degrade).await).await
     }
 
     async fn complete(&self, mut job: SaveJob, may_degrade: bool) -> Result<SaveOutcome, Fault> {

@@ -47,7 +47,7 @@ pub(super) async fn claim_for(
             Ok(_) => return Ok(None),
             Err(failure) if failure.error.code == Code::NotFound => return Ok(None),
             Err(failure) if failure.error.code == Code::Conflict => conflict = Some(failure.error),
-            // The reply to a claim says nothing about earlier attempts of the save.
+            // An earlier attempt may have committed the save, even though this claim has failed.
             Err(failure) => return Err(Failure { answered: false, ..failure }),
         }
     }
