@@ -148,6 +148,11 @@ impl Spool {
         let (used, home) = (in_use(source.file().try_clone()), Some(Box::new(home)));
         let spooled = self.spooled(ticket, home, used);
         // On an error, dropping `spooled` restores the file.
+        let is_group_readable = source.file().metadata().is_ok_and(|about| about.mode() & 0o040 != 0);
+        if !is_group_readable && !give_to_group(source.file(), &self.dir).map_err(|error| fault(&error))? {
+            // Sharing the file would open its original name to a group that is not the spool's.
+            return Ok(None);
+        }
         share(source.file(), &self.dir).map_err(|error| fault(&error))?;
         if !source.is_at(&spooled.path) {
             return Err(changed().into());
@@ -250,10 +255,16 @@ fn in_use(file: io::Result<File>) -> Option<File> {
     file.ok().filter(|file| file.try_lock_shared().is_ok())
 }
 
+/// Gives the file to the group of `dir`. Returns false if this user may not do that.
+fn give_to_group(file: &File, dir: &Path) -> io::Result<bool> {
+    let group = fs::metadata(dir)?.gid();
+    Ok(file.metadata()?.gid() == group || fchown(file, None, Some(group)).is_ok())
+}
+
 /// Makes the file readable by the node through the spool's group, whichever user wrote it.
 fn share(file: &File, dir: &Path) -> io::Result<()> {
-    let (group, metadata) = (fs::metadata(dir)?.gid(), file.metadata()?);
-    let shared = metadata.gid() == group || fchown(file, None, Some(group)).is_ok();
+    let metadata = file.metadata()?;
+    let shared = give_to_group(file, dir)?;
     // If the group could not be changed, grant this user's own group only read access.
     let bits = if shared { 0o660 } else { 0o640 };
     let mode = metadata.mode() & 0o7777;

@@ -93,9 +93,11 @@ impl FileSystem for RealFileSystem {
         if let Some(file) = source.file()
             && link(file, path)?
         {
-            // A third name may be the original of a moved file, in a directory that other users can enter.
+            // A name besides the opened one and the new one may be the original of a moved file, in a directory that
+            // other users can enter. The opened name is checked last, because the spool may be cleaned up meanwhile.
             let linked = or_remove(path, file.metadata())?;
-            let mode = if linked.nlink() > 2 { READ_ONLY & (linked.mode() | 0o400) } else { READ_ONLY };
+            let has_other_name = linked.nlink() > 1 + u64::from(has_opened_name(file));
+            let mode = if has_other_name { READ_ONLY & (linked.mode() | 0o400) } else { READ_ONLY };
             // Another user's file cannot be made read-only. In that case, remove the link and copy the bytes.
             if file.set_permissions(Permissions::from_mode(mode)).is_ok() {
                 return Ok(None);
@@ -270,10 +272,18 @@ fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
+fn descriptor_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Returns whether the name by which a file was opened has not been removed.
+fn has_opened_name(file: &File) -> bool {
+    fs::read_link(descriptor_path(file)).is_ok_and(|name| !name.to_string_lossy().ends_with(" (deleted)"))
+}
+
 /// Links the open inode, even if its old name now refers to another file. Returns `false` if it cannot be linked.
 fn link(file: &File, path: &Path) -> io::Result<bool> {
-    let opened = format!("/proc/self/fd/{}", file.as_raw_fd());
-    match rustix::fs::linkat(CWD, opened, CWD, path, AtFlags::SYMLINK_FOLLOW) {
+    match rustix::fs::linkat(CWD, descriptor_path(file), CWD, path, AtFlags::SYMLINK_FOLLOW) {
         Ok(()) => Ok(true),
         // Another file system; another user's file; too many links; an unlinked file or no /proc; no link support.
         Err(Errno::XDEV | Errno::PERM | Errno::ACCESS | Errno::MLINK | Errno::NOENT | Errno::OPNOTSUPP) => Ok(false),

@@ -1,5 +1,7 @@
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{chown, symlink};
 use std::os::unix::net::UnixListener;
+
+use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
 use super::*;
 use crate::protocol::api::Code;
@@ -183,6 +185,24 @@ fn file_with_several_hard_links_is_not_moved() {
     assert!(path.exists() && world.spooled() == 0);
     fs::remove_file(other).unwrap();
     assert!(world.spool.take(&source).unwrap().is_some());
+}
+
+#[test]
+fn private_file_is_not_moved_by_a_user_outside_the_group_of_the_spool() {
+    let world = World::new();
+    let path = world.file(b"state");
+    fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+    // Only root can give the spool to a foreign group.
+    if chown(world.spool.dir(), None, Some(54321)).is_err() {
+        return;
+    }
+    let unprivileged = std::thread::spawn(move || {
+        let sets = CapabilitySets { effective: CapabilitySet::empty(), ..capabilities(None).unwrap() };
+        set_capabilities(None, sets).unwrap();
+        assert!(world.spool.take(&SourceFile::open(&path).unwrap()).unwrap().is_none());
+        assert_eq!((path.metadata().unwrap().mode() & 0o777, world.spooled()), (0o600, 0));
+    });
+    unprivileged.join().unwrap();
 }
 
 #[test]

@@ -226,11 +226,17 @@ fn files_of_applications_stay_in_the_spool() {
 
 #[test]
 fn moved_file_does_not_become_readable_under_its_original_name() {
-    let (dir, disk) = disk();
-    let original = dir.path().join("private");
-    fs::write(&original, "state").unwrap();
-    fs::set_permissions(&original, fs::Permissions::from_mode(0o660)).unwrap();
-    fs::hard_link(&original, disk.spool().join("moved")).unwrap();
-    disk.adopt("moved", &*disk.open_spool("moved").unwrap(), copy(1), 0).unwrap();
-    assert_eq!(fs::metadata(&original).unwrap().mode() & 0o777, 0o440);
+    for is_client_dead in [false, true] {
+        let (dir, disk) = disk();
+        let original = dir.path().join("private");
+        fs::write(&original, "state").unwrap();
+        fs::set_permissions(&original, fs::Permissions::from_mode(0o660)).unwrap();
+        fs::hard_link(&original, disk.spool().join("moved")).unwrap();
+        let source = disk.open_spool("moved").unwrap();
+        if is_client_dead {
+            fs::remove_file(disk.spool().join("moved")).unwrap();
+        }
+        disk.adopt("moved", &*source, copy(1), 0).unwrap();
+        assert_eq!(fs::metadata(&original).unwrap().mode() & 0o777, 0o440);
+    }
 }
