@@ -13,7 +13,7 @@ use cairn_client::connection::dial;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixSocket, UnixStream};
 
 use super::payload;
 use super::resolver::Names;
@@ -21,6 +21,8 @@ use crate::env::{Env, Listener, Net, Pace, PayloadLimits, Progress, ReadAt, Sink
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
+/// The same for a Unix socket, whose clients fail instead of waiting. The kernel lowers it to `net.core.somaxconn`.
+const UNIX_BACKLOG: u32 = 1 << 16;
 
 /// Idle time before the first keep-alive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
@@ -33,6 +35,14 @@ const KEEPALIVE_TRIES: u32 = 4;
 #[derive(Default)]
 pub struct SocketNet {
     names: Names,
+    protect: Option<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl SocketNet {
+    /// Returns sockets that call `protect` when the file of a Unix socket exists, but no client can connect yet.
+    pub fn protecting(protect: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { names: Names::default(), protect: Some(Box::new(protect)) }
+    }
 }
 
 #[async_trait]
@@ -53,7 +63,12 @@ impl Net for SocketNet {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => return Err(e),
             }
-            return Ok(Box::new(Unix(UnixListener::bind(path)?, address.to_owned())));
+            let socket = UnixSocket::new_stream()?;
+            socket.bind(path)?;
+            if let Some(protect) = &self.protect {
+                protect();
+            }
+            return Ok(Box::new(Unix(socket.listen(UNIX_BACKLOG)?, address.to_owned())));
         }
         let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "the host name resolves to no address");
         for resolved in tokio::net::lookup_host(address).await? {
@@ -284,6 +299,18 @@ mod tests {
         assert_eq!(after("[::]:7420", Errno::AFNOSUPPORT), "0.0.0.0:7420".parse().ok());
         assert_eq!(after("[::1]:7420", Errno::AFNOSUPPORT), None);
         assert_eq!(after("[::]:7420", Errno::ADDRINUSE), None);
+    }
+
+    #[tokio::test]
+    async fn unix_socket_refuses_connections_until_it_is_protected() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
+        let address = format!("unix:{}", path.display());
+        let (sender, attempts) = std::sync::mpsc::channel();
+        let net = SocketNet::protecting(move || sender.send(std::os::unix::net::UnixStream::connect(&path)).unwrap());
+        let _listener = net.listen(&address).await.unwrap();
+        assert_eq!(attempts.try_recv().unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        assert!(net.dial(&address).await.is_ok());
     }
 
     #[tokio::test]

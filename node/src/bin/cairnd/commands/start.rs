@@ -21,7 +21,7 @@ use sd_notify::NotifyState;
 use crate::args::StartArgs;
 use crate::commands::first_keys;
 use crate::data_dir::local_keys::{self, Publisher};
-use crate::data_dir::{Folder, advice, is_removed, owner, role, spool};
+use crate::data_dir::{Folder, advice, is_removed, owner, role, seed, spool};
 use crate::failure::{CONFLICT, Failure};
 use crate::logs;
 #[cfg(all(feature = "crash-points", debug_assertions))]
@@ -107,17 +107,18 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     let catalogue = Arc::new(SledCatalogue::create(&config.dir.join("catalogue")).map_err(unusable)?);
     // Never drop the catalogue: sled writes on drop, and panics if the disk fails.
     std::mem::forget(catalogue.clone());
+    let ring = Keyring::read(&folder.disk).map_err(unusable)?;
     let env = Env {
         clock: Arc::new(SystemClock::default()),
         rng: Arc::new(SystemRng::default()),
         spawn: Arc::new(TokioSpawn),
-        net: Arc::new(SocketNet::default()),
+        net: Arc::new(sockets(config, ring.as_ref())),
         disk: Arc::new(Disk::open(folder.disk.dir()).map_err(unusable)?),
         catalogue,
         objects: config.objects()?,
     };
     let publisher = Publisher::new(config, identity.incarnation);
-    publisher.prepare(Keyring::read(&folder.disk).map_err(unusable)?.as_ref());
+    publisher.prepare(ring.as_ref());
     let node = tokio::select! {
         started = Node::start(config.settings()?, identity, env, log) => started.map_err(unusable)?,
         _ = signals.next() => return Ok(()),
@@ -131,6 +132,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     tokio::spawn(publisher.keep(node.core.clone()));
     tokio::spawn(spool::watch(node.core.clone()));
     tokio::spawn(role::record_when_known(node.core.clone(), config.dir.clone()));
+    tokio::spawn(seed::greet_until_contacted(node.core.clone(), config.dir.clone()));
     let stop = node.core.stop.clone();
     let ended = tokio::select! {
         ended = node.run() => ended,
@@ -154,6 +156,16 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     }
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Returns the node's sockets. In a closed cluster, the Unix socket is protected before it accepts a connection.
+fn sockets(config: &Config, ring: Option<&Keyring>) -> SocketNet {
+    if ring.is_none_or(|ring| !ring.is_closed) {
+        return SocketNet::default();
+    }
+    let config = config.clone();
+    // `Publisher::keep` repeats this step, and reports its failure.
+    SocketNet::protecting(move || drop(local_keys::protect_socket(&config)))
 }
 
 /// Converts a fault into an error with a hint.

@@ -37,21 +37,30 @@ pub(crate) fn forbid_public_writes() {
 /// opened on purpose, and stays so.
 pub(crate) fn protect(config: &Config) -> io::Result<()> {
     let Ok(spool) = fs::metadata(config.dir.join("spool")) else { return Ok(()) };
-    let is_public = spool.mode() & 0o002 != 0;
     // A user who may write here could move a key file into the spool, and have it saved.
     withdraw(&config.dir, |_| 0o022)?;
     // A user who may read the lock could hold it while the node restarts.
     withdraw(&config.dir.join("lock"), |_| 0o077)?;
-    withdraw(&config.dir.join("spool"), |_| if is_public { 0 } else { 0o007 })?;
+    withdraw(&config.dir.join("spool"), |_| if is_public(&spool) { 0 } else { 0o007 })?;
     // The subdirectories of `segments` too, because another user may have opened them already.
     let shards = fs::read_dir(config.dir.join("segments")).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in PRIVATE.map(|name| config.dir.join(name)).into_iter().chain(shards.filter(|path| path.is_dir())) {
         withdraw(&path, |about| if about.gid() == spool.gid() { 0o027 } else { 0o077 })?;
     }
-    let Some(socket) = config.listen.unix.as_ref().filter(|_| !is_public) else { return Ok(()) };
+    protect_socket(config)
+}
+
+/// Works like [`protect`], for the socket alone.
+pub(crate) fn protect_socket(config: &Config) -> io::Result<()> {
+    let spool = fs::metadata(config.dir.join("spool"))?;
+    let Some(socket) = config.listen.unix.as_ref().filter(|_| !is_public(&spool)) else { return Ok(()) };
     // The socket gives the rights of the applications' key, so it follows the same rule.
     let is_shared = spool.mode() & 0o020 != 0 && lchown(socket, None, Some(spool.gid())).is_ok();
     withdraw(socket, |_| if is_shared { 0o007 } else { 0o077 })
+}
+
+fn is_public(spool: &Metadata) -> bool {
+    spool.mode() & 0o002 != 0
 }
 
 /// Removes these bits from the mode of `path`, unless it is missing or belongs to another user, like the root of a
