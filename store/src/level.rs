@@ -40,6 +40,8 @@ impl Level {
     pub const APPLICATIONS: Self = Self(4);
     /// The level from which the metadata that named keys can add is limited.
     pub const METADATA_LIMIT: Self = Self(4);
+    /// The level from which an answer to the order for a rollback needs the right to save.
+    pub const ROLLBACK_RIGHTS: Self = Self(4);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(4);
 

@@ -2,7 +2,8 @@
 //! may have been revoked in between (R19).
 
 use crate::access::{Denial, Grant, KeyKind, KeyName, Names, PublicKey, Right, Who};
-use crate::id::SegmentId;
+use crate::id::{RequestId, SegmentId};
+use crate::level::Level;
 use crate::meta::command::{AccessCommand, Command, Scope, SteerCommand};
 use crate::meta::state::State;
 use crate::name::Name;
@@ -95,7 +96,7 @@ impl State {
         }
         // A command about a segment that does not exist is rejected anyway.
         let names = |id| self.segments.get(&id).map_or(Names::Some(""), |segment| Names::One(&segment.name));
-        match need(command) {
+        match need(self, command) {
             Need::Nothing if who == Who::Anonymous => Ok(()),
             Need::Nothing => self.may(who, Right::Operate, Names::All),
             Need::Cluster(right) => self.may(who, right, Names::All),
@@ -110,8 +111,12 @@ impl State {
     }
 }
 
+fn is_rollback(state: &State, segment: SegmentId, id: RequestId) -> bool {
+    state.pending_order(segment).is_some_and(|order| order.id == id && matches!(order.task, Task::RollBack(_)))
+}
+
 /// The match is exhaustive, so that a new command does not compile until its right has been chosen.
-fn need(command: &Command) -> Need<'_> {
+fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
     match command {
         // A failed save cleans up with these two, even if its key has just been revoked. Neither changes a version.
         Command::Commit { commit, .. } if commit.receipts.is_empty() => Need::Nothing,
@@ -130,6 +135,11 @@ fn need(command: &Command) -> Need<'_> {
         Command::Report { segment, report, .. } => Need::Segment(report.right(), *segment),
         Command::Unregister { segment, .. } => Need::Segment(Right::Rm, *segment),
         Command::Steer(command) => match command {
+            SteerCommand::Advance { segment, order, .. }
+                if state.level >= Level::ROLLBACK_RIGHTS && is_rollback(state, *segment, *order) =>
+            {
+                Need::RollBack(*segment)
+            }
             SteerCommand::Set { segment, rule: Rule::Retention(_) | Rule::Keep(_), .. } => {
                 Need::Segment(Right::Save, *segment)
             }
