@@ -234,7 +234,8 @@ rpm_installs_and_a_refused_setup_changes_nothing() {
     cp /etc/cairn/cairnd.toml before
     exits 2 cairn-setup
     exits 2 cairn-setup init --token "$1"
-    exits 2 cairn-setup join --token "$1"
+    exits 2 cairn-setup join
+    exits 2 cairn-setup join --seed 127.0.0.1
     exits 8 cairn-setup join --token wrong --advertise 10.78.0.2
     exits 4 cairn-setup join --token "$1" --advertise 10.78.0.2 --name h1
     exits 78 cairn-setup init --name 'not|a name'
@@ -248,7 +249,8 @@ second_machine_joins_on_a_new_disk() {
     # The directory must be private before the first file is written, and not only once the service starts.
     exits 8 cairn-setup join --token wrong --advertise 10.78.0.2
     [ "$(stat -c '%a %U %G' /var/lib/cairn)" = "750 cairn cairn" ]
-    cairn-setup join --token "$1" --advertise 10.78.0.2 --name second
+    cairn-setup join --token "$1" --name second
+    grep -x 'advertise = "10.78.0.2"' /etc/cairn/cairnd.toml
     # A join is safe to repeat.
     cairn-setup join --token "$1" --advertise 10.78.0.2 --name second
     eventually holds by/root one

@@ -79,6 +79,9 @@ pub(crate) enum Command {
         #[arg(value_parser = path())]
         dir: PathBuf,
     },
+    /// Print this machine's address on the route to a cluster.
+    #[command(hide = true)]
+    OwnAddress(ClusterArgs),
     /// Run the demo's application process.
     #[command(hide = true)]
     DemoApp(AppArgs),

@@ -2,6 +2,7 @@
 //!
 //! - `init`, `join`, `start`: set up and run a node; `first_keys`: the keys with which it creates or joins a cluster;
 //! - `up`: all of that in one command; `reachability`: the check of a node's addresses before it joins;
+//! - `own_address`: the address that `cairn-setup join` advertises;
 //! - `recover`: creates a new cluster from a node of a lost one;
 //! - `dev`, `demo`: a local cluster on loopback; `local_cluster`: plans, starts, monitors and stops its processes;
 //! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `export`: reads a copy from one;
@@ -18,6 +19,7 @@ pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod local_cluster;
 pub(crate) mod man;
+pub(crate) mod own_address;
 pub(crate) mod reachability;
 pub(crate) mod recover;
 pub(crate) mod start;

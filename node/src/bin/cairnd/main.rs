@@ -21,7 +21,9 @@ mod route;
 use std::process::ExitCode;
 
 use crate::args::Command;
-use crate::commands::{completions, config, demo, dev, export, fsck, init, join, man, recover, start, up};
+use crate::commands::{
+    completions, config, demo, dev, export, fsck, init, join, man, own_address, recover, start, up,
+};
 use crate::data_dir::local_keys;
 use crate::failure::Failure;
 use crate::output::Format;
@@ -60,6 +62,7 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
         Command::CrashPoints => Ok(process::crash::list()),
         Command::Completions { shell } => Ok(completions::run(shell)),
         Command::Man { dir } => man::run(&dir).map(|()| 0),
+        Command::OwnAddress(args) => own_address::run(&args).map(|()| 0),
         Command::DemoApp(args) => demo::app::run(args).map(|()| 0),
     }
 }

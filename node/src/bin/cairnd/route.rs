@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+use crate::failure::{Failure, UNAVAILABLE};
+
 /// Addresses that are reserved for documentation, so that only a default route matches them.
 const ANYWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
@@ -21,6 +23,15 @@ pub(crate) fn wildcard(is_ipv6: bool) -> IpAddr {
 /// Returns this machine's address on the route to `HOST:PORT`.
 pub(crate) fn address_towards(endpoint: &str) -> Option<IpAddr> {
     endpoint.to_socket_addrs().ok()?.find_map(source)
+}
+
+/// Returns this machine's address on the route to the first seed that has one.
+pub(crate) fn address_towards_any(seeds: &[String]) -> Result<IpAddr, Failure> {
+    seeds.iter().find_map(|seed| address_towards(seed)).ok_or_else(|| {
+        Failure::new(format!("this machine has no route to {}", seeds.join(" or ")))
+            .exit(UNAVAILABLE)
+            .hint("check the network, or pass a member's address as --seed; nothing was changed")
+    })
 }
 
 /// Returns this machine's address on the default route, or else in its first IPv4 network.

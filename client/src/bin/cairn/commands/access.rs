@@ -53,7 +53,7 @@ pub(crate) async fn invite(client: &Client, args: InviteArgs, output: &Output) -
     key.endpoints.truncate(INVITATION_SEEDS);
     output.note(format!("Run this on one new machine, within {}:", humantime::format_duration(args.span)));
     output.print(&views::Invitation::new(key.to_token(), &info, io::stdout().is_terminal()))?;
-    output.note("With a package, run `cairn-setup join --advertise ADDRESS --token TOKEN` instead.");
+    output.note("With a package, run `cairn-setup join --token TOKEN` instead.");
     let is_loopback = |endpoint: &String| endpoint.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
     if key.endpoints.iter().all(is_loopback) {
         output.note("warning: the nodes listen on loopback, which other machines cannot reach; see docs/install.md");

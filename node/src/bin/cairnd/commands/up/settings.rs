@@ -13,7 +13,7 @@ use toml::{Table, Value};
 use crate::args::UpArgs;
 use crate::config_file::FILE_NAME;
 use crate::data_dir::durable;
-use crate::failure::{CONFIG, Failure, UNAVAILABLE, USAGE};
+use crate::failure::{CONFIG, Failure, USAGE};
 use crate::route;
 
 const HEADER: &str = "# `cairnd config default` explains every key. When an option of `cairnd up` changes a value, this file is\n\
@@ -94,11 +94,7 @@ impl Settings {
             // An open cluster leaves loopback only on request.
             None if seeds.is_empty() && self.get("listen.insecure").as_deref() == Some("true") => None,
             _ if seeds.is_empty() => route::main_address(),
-            _ => Some(seeds.iter().find_map(|seed| route::address_towards(seed)).ok_or_else(|| {
-                Failure::new(format!("this machine has no route to {}", seeds.join(" or ")))
-                    .exit(UNAVAILABLE)
-                    .hint("check the network, or pass a member's address as --seed; nothing was changed")
-            })?),
+            _ => Some(route::address_towards_any(seeds)?),
         };
         if let Some(address) = address {
             self.advertise(&address.to_string());
