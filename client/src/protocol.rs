@@ -6,9 +6,11 @@
 //! - [`key`]: secret keys and their files; [`tls`]: the handshake;
 //! - [`request_id`]: ids that make a retry safe; [`lease`]: the deadlines that a lease's holder must keep;
 //! - [`limits`]: the limits of a save, which both sides check;
-//! - [`fault`]: the error of an operation that involves both a request and local files.
+//! - [`fault`]: the error of an operation that involves both a request and local files;
+//! - [`authority`]: makes a kubelet's requests acceptable to the CSI driver's server.
 
 pub mod api;
+pub mod authority;
 pub mod codec;
 pub mod fault;
 pub mod introduction;

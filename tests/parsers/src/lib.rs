@@ -5,7 +5,7 @@
 //! guarantees.
 //!
 //! - [`frames`]: data plane frames, and the handshake of every connection;
-//! - [`calls`]: tarpc messages of clients and members;
+//! - [`calls`]: tarpc messages of clients and members; [`authority`]: a kubelet's requests;
 //! - [`toc`]: a copy's block table; [`journal`]: small copies; [`stack`]: patches;
 //! - [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
@@ -24,6 +24,7 @@
     reason = "a panic is how a fuzz target reports a failure"
 )]
 
+pub mod authority;
 pub mod backup;
 pub mod calls;
 pub mod config;
@@ -70,7 +71,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 20] = [
+pub const TARGETS: [Target; 21] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -91,6 +92,7 @@ pub const TARGETS: [Target; 20] = [
     Target { name: "keyring", run: keyring::run, seeds: keyring::seeds },
     Target { name: "sqlite", run: sqlite::run, seeds: sqlite::seeds },
     Target { name: "values", run: values::run, seeds: values::seeds },
+    Target { name: "authority", run: authority::run, seeds: authority::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.

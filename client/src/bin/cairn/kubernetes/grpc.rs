@@ -1,7 +1,5 @@
 //! A gRPC server for unary calls on a Unix socket.
 
-mod authority;
-
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::io;
@@ -9,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client::protocol::authority;
 use futures::StreamExt;
 use futures::stream::unfold;
 use h2::RecvStream;
