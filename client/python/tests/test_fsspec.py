@@ -9,13 +9,15 @@ import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import fsspec
 import pytest
+from fsspec.core import OpenFile
 from fsspec.tests import abstract
 
 import cairnstore
 from cairnstore._escape import name_of, path_of
 from cairnstore.fsspec import CairnFileSystem
-from cluster import Node, cluster, fails, get
+from cluster import Node, cluster, fails, get, python
 
 
 class TestSuiteOfFsspec(
@@ -88,6 +90,49 @@ def test_failed_block_or_transaction_commits_nothing(fs: CairnFileSystem, name: 
         fs.pipe_file(name, b"whole")
         assert not fs.exists(name)
     assert fs.cat_file(name) == b"whole"
+
+
+@pytest.mark.parametrize("compression", [None, "gzip"])
+def test_file_that_a_wrapper_closes_after_an_exception_is_kept_but_not_saved(
+    fs: CairnFileSystem, name: str, compression: str | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.raises(TypeError), OpenFile(fs, name, "w", compression) as file:
+        file.writelines(["half", None])
+    assert not fs.exists(name)
+    assert "may be incomplete after TypeError" in caplog.text
+    with fsspec.open(caplog.text.partition("kept at ")[2].split()[0], "rt", compression=compression) as kept:
+        assert kept.read() == "half"
+
+
+def test_file_that_an_exception_handler_writes_is_saved(fs: CairnFileSystem, name: str) -> None:
+    try:
+        raise KeyboardInterrupt
+    except KeyboardInterrupt:
+        fs.write_text(name, "last state")
+    assert fs.read_text(name) == "last state"
+
+
+def test_file_that_a_crash_leaves_open_is_not_saved(fs: CairnFileSystem, nodes: list[Node], name: str) -> None:
+    code = f"""if True:
+        import atexit
+        atexit.register(lambda: file.close())
+        from cairnstore.fsspec import CairnFileSystem
+        file = CairnFileSystem().open("{name}", "wb")
+        print(file.write(b"half"))
+        raise MemoryError
+    """
+    with python(nodes[0], code) as process:
+        assert process.communicate()[0] == "4\n"
+    assert not fs.exists(name)
+
+
+@pytest.mark.parametrize("mode", ["w", "wb"])
+def test_unclosed_file_is_saved_with_a_warning(
+    fs: CairnFileSystem, name: str, mode: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    fs.open(name, mode)
+    assert fs.exists(name)
+    assert "was not closed, and may be incomplete" in caplog.text
 
 
 def test_refused_save_of_an_unclosed_file_is_logged(

@@ -9,11 +9,14 @@ checkpoint of several files.
 
 from __future__ import annotations
 
+import atexit
 import errno
 import io
 import os
 import posixpath
 import shutil
+import sys
+import weakref
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime
@@ -21,7 +24,9 @@ from typing import Any, BinaryIO
 
 from fsspec import AbstractFileSystem
 
+from . import _lightning_last
 from ._client import Ack, Client, SaveOptions
+from ._create import IncompleteError
 from ._error import Error, ignoring
 from ._escape import name_of, path_of
 from ._program import log
@@ -35,6 +40,8 @@ _NAME_BYTES_MAX = 255
 _COPY_BYTES = 1 << 20
 #: Storage options that libraries pass to any file system. They have no effect here.
 _COMMON_OPTIONS = {"asynchronous", "auto_mkdir", "listings_expiry_time", "loop", "max_paths", "use_listings_cache"}
+#: Exceptions that signal no failure.
+_ORDINARY_ENDS = (GeneratorExit, StopAsyncIteration, StopIteration)
 
 
 class CairnFileSystem(AbstractFileSystem):
@@ -63,6 +70,13 @@ class CairnFileSystem(AbstractFileSystem):
         super().__init__(**kwargs)
         self._client = Client(endpoints, key=key, timeout=timeout)
         self._options = SaveOptions(replicas=replicas, ack=ack, keep=keep, archive=archive)
+        _lightning_last.install()
+
+    @staticmethod
+    def _get_kwargs_from_urls(path: str) -> dict[str, Any]:
+        # fsspec calls this for every URL, whereas its cached instance may be older than the import of Lightning.
+        _lightning_last.install()
+        return {}
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -244,7 +258,11 @@ class _DiscardedError(Exception):
 
 
 class _Writer(io.BufferedIOBase):
-    """A file from `create` that is committed when it is closed, or at the end of fsspec's transaction."""
+    """A file from `create` that is committed when it is closed, or at the end of fsspec's transaction.
+
+    Wrappers for text and compression, `fsspec.open` and `finally` clauses close a file without passing on their
+    exception. `close` therefore sets the file aside if an exception is being handled that is newer than the file.
+    """
 
     mode = "wb"
     _pending: AbstractContextManager[BinaryIO] | None = None
@@ -252,9 +270,11 @@ class _Writer(io.BufferedIOBase):
 
     def __init__(self, path: str, creation: AbstractContextManager[BinaryIO], autocommit: bool) -> None:
         self.path = path
+        self._older_exceptions = [_uncaught_exception(), *_handled_exceptions()]
         self._file = creation.__enter__()
         self._pending = creation
         self._autocommit = autocommit
+        _writers.add(self)
 
     def writable(self) -> bool:
         return True
@@ -288,25 +308,48 @@ class _Writer(io.BufferedIOBase):
             self._file.flush()
 
     def close(self) -> None:
+        if self.closed:
+            return
         try:
+            self.abandon_after(sys.exc_info()[1])
             if self._autocommit:
                 self.commit()
         finally:
             super().close()
 
     def commit(self) -> None:
-        if creation := self._pending:
-            self._pending = None
-            creation.__exit__(None, None, None)
+        self._end(None)
 
     def discard(self) -> None:
+        self._end(_DiscardedError())
+
+    def abandon_after(self, exception: BaseException | None) -> None:
+        """Keeps the content as that of a failed save, if this exception may have interrupted its writer."""
+        if not self._pending or exception is None or isinstance(exception, _ORDINARY_ENDS):
+            return
+        if not any(exception is older for older in self._older_exceptions):
+            message = f"cairn://{self.path} is not saved, because it may be incomplete after {exception!r}"
+            log.warning("%s", message)
+            self._end(IncompleteError("interrupted", message, "close a complete file outside the exception's handler"))
+
+    def _end(self, error: Exception | None) -> None:
+        """Ends the block of `create`."""
         if creation := self._pending:
             self._pending = None
-            creation.__exit__(_DiscardedError, _DiscardedError(), None)
+            self._older_exceptions.clear()
+            creation.__exit__(type(error) if error else None, error, None)
+
+    def _dealloc_warn(self, _source: object) -> None:
+        """Reports a file that was not closed. The finaliser of a text wrapper calls this too, before it closes."""
+        self.abandon_after(sys.exc_info()[1])
+        self.abandon_after(_uncaught_exception())
+        if self._pending and self._autocommit:
+            log.warning("cairn://%s was not closed, and may be incomplete; write it in a `with` block", self.path)
 
     def __del__(self) -> None:
         # The inherited method hides a failure.
         try:
+            self._dealloc_warn(self)
             self.close()
         except (Error, OSError) as error:
             log.error("cannot save cairn://%s, which was not closed: %s", self.path, error)
@@ -315,6 +358,32 @@ class _Writer(io.BufferedIOBase):
         if kind:
             self.discard()
         self.close()
+
+
+_writers: weakref.WeakSet[_Writer] = weakref.WeakSet()
+# A child neither saves nor discards the files of its parent.
+os.register_at_fork(after_in_child=_writers.clear)
+
+
+@atexit.register
+def _abandon_after_crash() -> None:
+    """Abandons the files that an uncaught exception has left open. Python forgets it before it finalises them."""
+    for writer in list(_writers):
+        writer.abandon_after(_uncaught_exception())
+
+
+def _uncaught_exception() -> BaseException | None:
+    return getattr(sys, "last_value", None)
+
+
+def _handled_exceptions() -> list[BaseException]:
+    """Returns the exception that is being handled, and those during whose handling it was raised."""
+    chain: dict[int, BaseException] = {}
+    exception = sys.exc_info()[1]
+    while exception is not None and id(exception) not in chain:
+        chain[id(exception)] = exception
+        exception = exception.__context__
+    return list(chain.values())
 
 
 def _name(path: str) -> str:

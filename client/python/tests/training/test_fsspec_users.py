@@ -14,10 +14,17 @@ from ranks import run
 Python = Callable[[list[Node], str], list[str]]
 
 PANDAS = """
-import pandas
+import contextlib, pandas
 
 frame = pandas.DataFrame({"day": [6, 7, 7], "orders": [1, 2, 3]})
 frame.to_csv(f"{url}/all orders.csv.gz", index=False)
+
+class Unprintable:
+    def __str__(self):
+        raise KeyError
+
+with contextlib.suppress(KeyError):
+    frame.assign(day=[6, 7, Unprintable()]).to_csv(f"{url}/all orders.csv.gz", index=False)
 assert pandas.read_csv(f"{url}/all orders.csv.gz").equals(frame)
 frame.to_parquet(f"{url}/orders.parquet")
 assert pandas.read_parquet(f"{url}/orders.parquet").equals(frame)
@@ -36,15 +43,14 @@ class Model(BoringModel):
         self.log("loss", 1.0)
 
 fs = fsspec.filesystem("cairn")
-last = f"{url}/saved/last.ckpt" if fs.exists(url) else None
 lightning.Trainer(
     default_root_dir=url,
     callbacks=[ModelCheckpoint(f"{url}/saved", save_last=True)],
-    max_epochs=3 if last else 2,
+    max_epochs=3 if fs.exists(url) else 2,
     limit_train_batches=2,
     enable_progress_bar=False,
     enable_model_summary=False,
-).fit(Model(), ckpt_path=last)
+).fit(Model(), ckpt_path="last")
 print(*(path.rpartition("/")[2] for path in fs.find(f"{url}/saved")))
 """
 
