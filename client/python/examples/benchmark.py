@@ -4,7 +4,8 @@
 
 It starts three nodes and two ranks on this machine, in a temporary directory. Each rank saves its own random tensors,
 which change completely before each save, or only in 1 % of their bytes. A time is that of the slower rank. Torch syncs
-one copy, and Cairn two.
+one copy, and Cairn two. A resume includes the claim, and finds the helper process running and the page cache filled.
+Cairn's asynchronous save reuses the memory of its previous copy, so the first one has a row of its own.
 """
 
 import argparse
@@ -32,10 +33,12 @@ from cairnstore.torch import Checkpoint
 
 RANKS = 2
 TENSOR_MEBIBYTES = 8
-#: Saves of 1 KiB for each run.
-SMALL_SAVES = 200
-#: Pause before each measurement, in which the nodes delete the copies of the previous one.
+#: Saves of 1 KiB for each run, by the seconds between them. In a tight loop, `create` omits its check.
+SMALL_SAVES = {0: 200, 0.2: 10}
+#: Pause before each measurement.
 SETTLE_SECONDS = 0.3
+#: Pause before a measurement that writes to the disk. The nodes delete the previous checkpoint only after 2 s.
+DISK_SETTLE_SECONDS = 2.5
 
 
 class Rank:
@@ -69,14 +72,9 @@ class Rank:
         self.sent.append(sum(map(sent_bytes, self.nodes)) - before)
         self.resume("resume after that", self.rank)
 
-        self.checkpoint.claim()
-        self.change()
-        with self.timed("asynchronous save", "torch"):
-            saving = dcp.async_save(self.state, storage_writer=self.local_writer(), process_group=self.background)
-        saving.result()
-        with self.timed("asynchronous save", "Cairn"):
-            saving = self.checkpoint.async_save(self.state)
-        saving.result()
+        self.checkpoint = self.claim(self.rank)
+        self.async_save("asynchronous, first")
+        self.async_save("asynchronous, later")
 
         self.resume("resume, same nodes", self.rank)
         self.resume("resume, other nodes", self.rank + 1)
@@ -97,20 +95,38 @@ class Rank:
         return dcp.FileSystemWriter(self.directory / str(self.local_saves), sync_files=True)
 
     def save(self, row: str) -> None:
-        with self.timed(row, "torch"):
+        with self.timed(row, "torch", DISK_SETTLE_SECONDS):
             dcp.save(self.state, storage_writer=self.local_writer())
-        with self.timed(row, "Cairn"):
+        with self.timed(row, "Cairn", DISK_SETTLE_SECONDS):
             self.checkpoint.save(self.state)
 
-    def resume(self, row: str, node: int) -> None:
+    def async_save(self, row: str) -> None:
+        self.change()
         with self.timed(row, "torch"):
-            dcp.load(self.state, checkpoint_id=self.directory / str(self.local_saves))
+            saving = dcp.async_save(self.state, storage_writer=self.local_writer(), process_group=self.background)
+        saving.result()
         with self.timed(row, "Cairn"):
+            saving = self.checkpoint.async_save(self.state)
+        saving.result()
+
+    def resume(self, row: str, node: int) -> None:
+        with self.restoring(), self.timed(row, "torch"):
+            dcp.load(self.state, checkpoint_id=self.directory / str(self.local_saves))
+        with self.restoring(), self.timed(row, "Cairn"):
             self.claim(node).load(self.state)
 
     @contextmanager
-    def timed(self, row: str, writer: str) -> Iterator[None]:
-        time.sleep(SETTLE_SECONDS)
+    def restoring(self) -> Iterator[None]:
+        """Erases the state, and checks that the block restores it."""
+        sums = [tensor.sum() for tensor in self.state.values()]
+        for tensor in self.state.values():
+            tensor.zero_()
+        yield
+        assert sums == [tensor.sum() for tensor in self.state.values()], "the resume has not restored the state"
+
+    @contextmanager
+    def timed(self, row: str, writer: str, pause: float = SETTLE_SECONDS) -> Iterator[None]:
+        time.sleep(pause)
         dist.barrier()
         start = time.perf_counter()
         yield
@@ -125,23 +141,27 @@ def sent_bytes(node: dict[str, Any]) -> float:
         return sum(map(float, re.findall(rb'cairn_transfer_bytes_total{direction="sent"} (\S+)', reply.read())))
 
 
-def cpu_seconds() -> float:
-    """Returns the CPU time of this process and its children, whether they still run or have ended."""
-    ticks = 0
-    for path in Path("/proc").glob("[0-9]*/stat"):
+def helper_cpu_seconds() -> float:
+    """Returns the CPU time of cairnstore's helper, which is no child of this process but has its environment."""
+    variable = f"CAIRN_RUNTIME_DIR={os.environ['CAIRN_RUNTIME_DIR']}\0".encode()
+    ticks = []
+    for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            fields = path.read_text().rpartition(")")[2].split()
-            if os.getpid() in (int(path.parent.name), int(fields[1])):
-                ticks += sum(map(int, fields[11:15]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+            if (process / "comm").read_text() == "cairn\n" and variable in (process / "environ").read_bytes():
+                ticks += (process / "stat").read_text().split()[13:15]
+    assert ticks, "the helper process was not found"
+    return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
 
 
-def small_save_milliseconds(client: Client, saves: int) -> float:
-    start = cpu_seconds()
+def small_save_milliseconds(client: Client, saves: int, pause: float) -> float:
+    client.ls()  # Starts the helper.
+    start = helper_cpu_seconds() + time.process_time()
     for _ in range(saves):
+        if pause:
+            time.sleep(pause)
         with client.create("small", replicas=1) as file:
             file.write(os.urandom(1024))
-    return (cpu_seconds() - start) * 1000 / saves
+    return (time.process_time() + helper_cpu_seconds() - start) * 1000 / saves
 
 
 def summary(runs: list[float]) -> str:
@@ -164,8 +184,6 @@ def measure(index: int, arguments: argparse.Namespace, scratch: Path, nodes: lis
             ratio = statistics.median(times["Cairn"]) / statistics.median(times["torch"])
             print(f"{row:22}{summary(times['torch']):26}{summary(times['Cairn']):26}{ratio:.2f}")
         print(f"sent with 99 % frozen: at most {100 * max(rank.sent) / (RANKS * arguments.mebibytes << 20):.2f} %")
-        milliseconds = small_save_milliseconds(Client(nodes[0]["endpoint"]), SMALL_SAVES * arguments.runs)
-        print(f"save of 1 KiB: {milliseconds:.2f} ms of CPU in Python and cairn")
     dist.barrier()
     dist.destroy_process_group()
 
@@ -184,6 +202,10 @@ def main() -> None:
                 if "ready\n" not in cluster.stdout:
                     raise SystemExit("the cluster did not start")
                 nodes = json.loads(Path(scratch, "cluster/cluster.json").read_text())["nodes"]
+                client = Client(nodes[0]["endpoint"])
+                for pause, saves in SMALL_SAVES.items():
+                    cpu = small_save_milliseconds(client, saves * arguments.runs, pause)
+                    print(f"saves of 1 KiB, {pause} s apart: {cpu:.2f} ms of CPU in Python and cairn", flush=True)
                 torch.multiprocessing.spawn(measure, (arguments, Path(scratch), nodes), nprocs=RANKS)
             finally:
                 cluster.terminate()

@@ -102,5 +102,5 @@ def test_benchmark_prints_its_figures(nodes):
     line = [sys.executable, EXAMPLES / "benchmark.py", "--mebibytes=8", "--runs=1"]
     with started(line, environment(nodes[0])) as benchmark:
         output = output_of(benchmark)
-    assert output.count(" ms ") == 13
+    assert output.count(" ms ") == 16
     assert "sent with 99 % frozen: at most 1." in output
