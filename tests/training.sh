@@ -58,7 +58,7 @@ finish_job() {
 
 step "four machines"
 # The machines have no route to a mirror once they have booted, so they get what the package recommends now.
-debian_create h1 systemd python3 procps ca-certificates
+debian_create h1 systemd python3 procps ca-certificates fuse3
 debian_packages "$debian/h1/srv" ${programs:+--programs "$programs"}
 "$torch/bin/python" -m pip install --quiet --root-user-action=ignore --target "$debian/h1/srv/python" \
     "git+file://$PWD#subdirectory=client/python"
