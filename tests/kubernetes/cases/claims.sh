@@ -72,3 +72,27 @@ case_fs_group_sub_path_and_read_only() {
         quietly matches Read-only in_app $capture 'touch /data/part/note 2>&1; true'
     done
 }
+
+# Each volume has its own guard, and both freeze the same pod. Host 1 has the freezer of cgroup v1, and host 2 of v2.
+case_pod_with_two_claims() {
+    local host volume
+    use_chart
+    class app 'every: 1s'
+    for volume in app second; do claim $volume app; done
+    quietly kubectl cordon "${HOSTS[@]/#/host-}"
+    app app app
+    quietly k patch statefulset app --patch 'spec: {template: {spec: {
+        volumes: [{name: second, persistentVolumeClaim: {claimName: second}}],
+        containers: [{name: app, volumeMounts: [{name: second, mountPath: /second}],
+            command: [sh, -c, "trap exit INT; exec >> /data/log 3>> /second/log; while :; do date; date >&3; sleep 0.1; done"]}]}}}'
+    await "the set is updated" prints 2 field statefulset/app .status.observedGeneration
+    eventually quietly k delete pod app-0
+    schedule_only_on 1
+    for host in 1 2; do
+        [ $host = 1 ] || move_app app $host
+        await "the pod runs" is_ready app-0
+        for volume in app second app second; do await_save $volume; done
+        expect "volumes with a pause on host-$host" \
+            "$(cairn apps | jq "[.apps[] | select((.name | contains(\"/$namespace/\")) and .pause_ms != null)] | length")" 2
+    done
+}

@@ -23,10 +23,14 @@ on_node() {
     )
 }
 
+hierarchies_of() {
+    if [[ $1 == $UNIFIED_HOSTS ]]; then echo "${CONTROLLERS[@]/freezer/unified}"; else echo "${CONTROLLERS[@]}"; fi
+}
+
 make_cgroups() {
     local controller parent group
-    for controller in "${CONTROLLERS[@]}"; do
-        parent=/sys/fs/cgroup/$controller$(awk -F: -v c="$controller" '$2 == c { print $3 }' /proc/self/cgroup)
+    for controller in $(hierarchies_of "$1"); do
+        parent=/sys/fs/cgroup/$controller$(awk -F: -v c="${controller#unified}" '$2 == c { print $3 }' /proc/self/cgroup)
         group=${parent%/}/kube-lab-$(checksum "$dir")-$1
         mkdir -p "$group"
         echo "$group"
@@ -94,7 +98,7 @@ kill_and_abort() {
 # In cgroup v1, a frozen process dies only when it is thawed.
 stopped_after_thaw() {
     local file
-    for file in $(find "$(grep /freezer/ "$state/$1.cgroups")" -name freezer.state); do echo THAWED > "$file" || true; done
+    for file in $(find "$(grep -E '/(freezer|unified)/' "$state/$1.cgroups")" -name freezer.state); do echo THAWED > "$file" || true; done
     stopped "$1"
 }
 

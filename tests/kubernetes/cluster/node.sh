@@ -27,9 +27,12 @@ node_root() {
     mount -t tmpfs -o mode=755 tmpfs "$root/run"
     mount -t tmpfs -o mode=755 tmpfs "$root/sys/fs/cgroup"
     # In the node's cgroup namespace, these show only its own part of each hierarchy.
-    for controller in "${CONTROLLERS[@]}"; do
+    for controller in $(hierarchies_of "$name"); do
         mkdir "$root/sys/fs/cgroup/$controller"
-        mount -t cgroup -o "$controller" cgroup "$root/sys/fs/cgroup/$controller"
+        case $controller in
+            unified) mount -t cgroup2 cgroup2 "$root/sys/fs/cgroup/unified" ;;
+            *) mount -t cgroup -o "$controller" cgroup "$root/sys/fs/cgroup/$controller" ;;
+        esac
     done
     # The kubelet would write these settings, which are the whole machine's. It gets files that already have its values.
     for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \

@@ -13,6 +13,7 @@ check_machine() {
         grep -q "^[0-9]*:$controller:" /proc/self/cgroup && [ -w "/sys/fs/cgroup/$controller" ] ||
             skip "needs a separate, writable cgroup v1 hierarchy for $controller"
     done
+    [ -w /sys/fs/cgroup/unified/cgroup.procs ] || skip "needs cgroup v2 at /sys/fs/cgroup/unified"
     unshare --net --mount --uts --ipc --cgroup --pid --fork sh -c 'ip link add type bridge && ip link add type veth' ||
         skip "cannot create namespaces with a bridge and a veth pair"
     [ "$(stat -f -c %T "$dir")" != overlayfs ] || skip "containerd cannot keep its images in $dir, which is on overlayfs"

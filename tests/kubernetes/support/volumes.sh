@@ -90,7 +90,11 @@ uid_of() { field "pod/$1" .metadata.uid; }
 is_replaced() { not prints "$2" uid_of "$1" && is_ready "$1"; }
 
 # cgroup_of HOST UID: the freezer of a pod without resource requests, as this machine sees it.
-cgroup_of() { echo "$(grep /freezer/ "$state/host-$1.cgroups")/kubepods/besteffort/pod$2"; }
+cgroup_of() { echo "$(grep -E '/(freezer|unified)/' "$state/host-$1.cgroups")/kubepods/besteffort/pod$2"; }
+
+# freeze CGROUP, is_thawed CGROUP
+freeze() { if [ -e "$1/cgroup.freeze" ]; then echo 1 > "$1/cgroup.freeze"; else echo FROZEN > "$1/freezer.state"; fi; }
+is_thawed() { grep -qsxE '0|THAWED' "$1"/{cgroup.freeze,freezer.state}; }
 
 # runs HOST UID PROGRAM: asks the kernel, because the API knows nothing of an unplugged host.
 runs() {

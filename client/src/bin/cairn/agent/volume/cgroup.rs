@@ -23,10 +23,17 @@ pub(super) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Searches the hierarchies that are mounted at or in `root`.
+    /// Searches the hierarchies that are mounted at or in `root`. On a host with both versions, the freezer of version 1
+    /// comes first, because not every runtime there puts its containers into version 2.
     pub(super) fn find(root: &Path) -> io::Result<Self> {
-        let is_unified = is_unified(root);
-        let [freezer, pids] = ["freezer", "pids"].map(|name| if is_unified { root.into() } else { root.join(name) });
+        let (freezer, pids) = if is_unified(root) {
+            (root.into(), root.into())
+        } else if root.join("freezer").exists() {
+            (root.join("freezer"), root.join("pids"))
+        } else {
+            (root.join("unified"), root.join("pids"))
+        };
+        let is_unified = is_unified(&freezer);
         let kubelets = search(vec![freezer.clone()], KUBELET_DEPTH_MAX, |name| name.contains("kubepods"));
         if kubelets.is_empty() {
             let path = freezer.display();
@@ -91,6 +98,17 @@ impl Cgroup {
         let (control, value) = if self.is_unified { ("cgroup.freeze", "0") } else { ("freezer.state", "THAWED") };
         // This fails only for a cgroup that was removed.
         let _ = write(&self.path.join(control), value);
+    }
+
+    /// Sends SIGTERM to the first process of each container.
+    pub(super) fn terminate(&self) {
+        for pid in self.processes() {
+            let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
+            if status.lines().any(|line| line.starts_with("NSpid:") && line.ends_with("\t1")) {
+                // The process may have exited.
+                let _ = kill_process(pid, Signal::TERM);
+            }
+        }
     }
 
     /// Kills the pod's processes, and forbids new ones. Returns whether there were any.

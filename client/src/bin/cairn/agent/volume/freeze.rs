@@ -47,7 +47,11 @@ impl Freeze {
                 .or_else(|error| if cgroup.exists() { Err(failed(error)) } else { Ok(true) })?
             {
                 if Instant::now() >= self.ends_at {
-                    return Err(PauseEnd::Failed("a pod cannot be frozen within pauseMax".into()));
+                    let cause = match self.holds(&cgroup) {
+                        true => "one of its processes waits for a disk or a mount",
+                        false => "the cut of its other volume takes that long",
+                    };
+                    return Err(PauseEnd::Failed(format!("a pod cannot be frozen within pauseMax: {cause}")));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -61,9 +65,13 @@ impl Freeze {
             .collect())
     }
 
+    fn holds(&self, cgroup: &Cgroup) -> bool {
+        self.locked.iter().any(|(locked, _)| locked == cgroup)
+    }
+
     /// Returns whether the pod is frozen for this pause.
     fn freeze(&mut self, cgroup: &Cgroup) -> io::Result<bool> {
-        if !self.locked.iter().any(|(locked, _)| locked == cgroup) {
+        if !self.holds(cgroup) {
             let Some(lock) = cgroup.lock()? else { return Ok(false) };
             self.locked.push((cgroup.clone(), lock));
         }

@@ -81,6 +81,15 @@ impl Pods {
         Ok(self.cgroups()?.iter().all(|cgroup| cgroup.processes().is_empty()))
     }
 
+    /// Evicts a pod, and asks it to shut down in place of the kubelet.
+    pub(crate) fn terminate(&self, pod: &Pod) -> io::Result<()> {
+        self.dir.evict(pod)?;
+        if let Some(cgroup) = self.cgroups.of_pod(&pod.uid) {
+            cgroup.terminate();
+        }
+        Ok(())
+    }
+
     /// Kills the pods, keeps them from ever restarting, and has the plugin delete them. A failed step skips no other.
     pub(crate) fn fence(&self) -> io::Result<()> {
         // The kill comes first, because each further step may wait for the disk.
