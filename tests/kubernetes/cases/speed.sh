@@ -1,23 +1,25 @@
 # pgbench on volumes and on a directory of the host. They take turns, because the machine's speed varies.
 
-# The length of a round, and the interval between saves.
-ROUND_SECONDS=10
+SAVE_SECONDS=10
 
-# Prints the CPU time of the processes with this name on all hosts, in hundredths of a second.
+# cpu_of PATTERN HOST...: prints the CPU time of the matching processes, in hundredths of a second.
 cpu_of() {
     local host
-    for host in "${HOSTS[@]}"; do lab exec "$host" sh -c 'cat /proc/[0-9]*/stat 2> /dev/null; true'; done |
-        awk -v name="($1)" '$2 == name { sum += $14 + $15 } END { print sum }'
+    for host in "${@:2}"; do
+        lab exec "$host" sh -c 'for pid in $(pgrep -f "^[^ ]*$0"); do cat "/proc/$pid/stat"; done; true' "$1"
+    done | awk '{ sum += $14 + $15 } END { print sum }'
 }
+cpu_times() { echo "$(cpu_of 'cairn kubernetes (driver|volume|guard)' 1) $(cpu_of 'cairnd start' 1) $(cpu_of 'cairnd start' 2 3)"; }
 
-# Prints the rate, and the CPU time of the drivers and of the nodes up to the save that follows.
+# Prints the rate during two intervals, and the CPU times for one. An earlier interval gives both saves their full work.
 pgbench_round() {
-    local drivers nodes rate
-    drivers=$(cpu_of cairn)
-    nodes=$(cpu_of cairnd)
-    rate=$(in_app "$1" "pgbench --no-vacuum --client 4 --time $ROUND_SECONDS" | grep -oP '^tps = \K[0-9]+')
-    case $1 in cuts | mount) sleep $ROUND_SECONDS ;; esac
-    echo "$rate $(($(cpu_of cairn) - drivers)) $(($(cpu_of cairnd) - nodes))"
+    local before rate
+    before=$(cpu_times)
+    rate=$(in_app "$1" "pgbench --no-vacuum --client 4 --time $((3 * SAVE_SECONDS)) --progress 1 2>&1" |
+        awk -v from=$SAVE_SECONDS '/^progress/ && $2 > from { sum += $4; count++ } END { print int(sum / count) }')
+    # The last save must not fall into the next round.
+    [[ $1 == @(host|sync) ]] || sleep $SAVE_SECONDS
+    echo "$rate $before $(cpu_times)" | awk '{ print $1, int(($5 - $2) / 3), int(($6 - $3) / 3), int(($7 - $4) / 3) }'
 }
 
 # sorted_column CLASS NUMBER
@@ -25,7 +27,7 @@ sorted_column() { cut -d' ' -f"$2" "$state/$1.rounds" | sort -n; }
 median_of() { sorted_column "$@" | sed -n 2p; }
 
 case_pgbench() {
-    local classes=(host cuts mount sync) class
+    local classes=(cuts host alone mount sync) class
     use_chart
     schedule_only_on 1
     mkdir -m 777 "$state/host-1/var/lib/$namespace"
@@ -35,8 +37,10 @@ kind: PersistentVolume
 metadata: {name: $namespace}
 spec: {storageClassName: host, accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /var/lib/$namespace}}
 END
-    class cuts "every: ${ROUND_SECONDS}s"
-    class mount "every: ${ROUND_SECONDS}s, capture: mount"
+    class cuts "every: ${SAVE_SECONDS}s"
+    # In the lab, the other hosts compete for the pod's processors and disk. This class shows the cost without them.
+    class alone "every: ${SAVE_SECONDS}s, replicas: '0'"
+    class mount "every: ${SAVE_SECONDS}s, capture: mount"
     class sync 'sync: "true"'
     for class in "${classes[@]}"; do start_postgres "$class"; done
     for class in "${classes[@]}"; do
@@ -44,13 +48,14 @@ END
         quietly sql "$class" checkpoint
         : > "$state/$class.rounds"
     done
-    sleep $ROUND_SECONDS
+    sleep $SAVE_SECONDS
     for _ in 1 2 3; do
         for class in "${classes[@]}"; do pgbench_round "$class" >> "$state/$class.rounds"; done
     done
     for class in "${classes[@]}"; do
         figure "$class: transactions/s" "$(sorted_column "$class" 1 | xargs), $((100 * $(median_of "$class" 1) / $(median_of host 1)))%"
-        figure "$class: CPU per round" "drivers $(median_of "$class" 2)0 ms, nodes $(median_of "$class" 3)0 ms"
+        figure "$class: CPU per interval" \
+            "driver $(median_of "$class" 2)0 ms, node $(median_of "$class" 3)0 ms, other nodes $(median_of "$class" 4)0 ms"
         expect "$class: the accounts match their history" \
             "$(sql "$class" 'select sum(abalance) = (select sum(delta) from pgbench_history) from pgbench_accounts')" t
         stop_app "$class"
