@@ -62,7 +62,7 @@ tolerations:
 priorityClassName: system-node-critical
 podAnnotations: {}
 # Time for which an upgraded host must be ready before the next one follows, in seconds. An upgrade restarts the
-# pods whose volumes have a mount, regardless of disruption budgets, so give them enough time to start.
+# pods whose volumes have a mount, and waits for them only if they have a disruption budget.
 minReadySeconds: 5
 
 # Set no CPU limits: a throttled node renews leases late, and a throttled driver pauses pods for longer.

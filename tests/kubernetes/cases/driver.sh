@@ -4,18 +4,21 @@
 processes_of() { lab exec "$1" pgrep -f "^[^ ]*cairn kubernetes ($2)"; }
 
 case_driver_killed_during_a_cut() {
-    local containers freezer processes
+    local host containers cgroup processes
     use_chart
-    start_app app 1 'every: 1s, lease: 2m'
-    containers=$(containers_of app-0)
-    freezer=$(cgroup_of 1 "$(uid_of app-0)")/freezer.state
-    processes=$(processes_of 1 'driver|volume|guard' | xargs)
-    lab exec 1 bash -c "kill -STOP $processes"
-    echo FROZEN > "$freezer"
-    lab exec 1 bash -c "kill -KILL $processes"
-    await "the pod is thawed" prints THAWED cat "$freezer"
-    await_save app
-    expect "the pod's containers" "$(containers_of app-0)" "$containers"
+    for host in 1 2; do
+        start_app app$host $host 'every: 1s, lease: 2m'
+        containers=$(containers_of app$host-0)
+        cgroup=$(cgroup_of $host "$(uid_of app$host-0)")
+        processes=$(processes_of $host 'driver|volume|guard' | xargs)
+        lab exec $host bash -c "kill -STOP $processes"
+        freeze "$cgroup"
+        not is_thawed "$cgroup"
+        lab exec $host bash -c "kill -KILL $processes"
+        await "the pod is thawed" is_thawed "$cgroup"
+        await_save app$host
+        expect "the pod's containers" "$(containers_of app$host-0)" "$containers"
+    done
 }
 
 case_driver_killed_under_a_mount() {
@@ -97,8 +100,29 @@ case_host_killed_with_a_frozen_pod_and_a_hung_mount() {
     uid=$(uid_of app-0)
     lab exec 2 bash -c "kill -STOP $(processes_of 2 'volume|guard' | xargs)"
     lab exec 2 setsid --fork sh -c "cd $HOST_DIR/volumes/*$namespace*/data && touch hung" < /dev/null &> /dev/null
-    echo FROZEN > "$(cgroup_of 2 "$uid")/freezer.state"
+    freeze "$(cgroup_of 2 "$uid")"
     lab kill-node 2
     await "the pod is replaced" is_replaced app-0 "$uid"
     expect_note app synced
+}
+
+is_driver_ready() { namespace=$SYSTEM is_ready "$(driver_on "$1")"; }
+readiness_of() { in_driver "$1" sh -c 'cairn kubernetes ready --kubelet-dir=/var/lib/kubelet 2>&1; true'; }
+
+# The restarted pod finds no host, so its budget stays short.
+case_driver_awaits_a_disruption_budget() {
+    use_chart
+    start_app app 2 'sync: "true"'
+    write_note app kept
+    quietly k create poddisruptionbudget app --selector test=app --max-unavailable 1
+    await "the budget is intact" prints 1 field pdb/app .status.disruptionsAllowed
+    quietly kubectl cordon "${HOSTS[@]/#/host-}"
+    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 2)"
+    await "the new driver runs" matches "budget.*$namespace" readiness_of 2
+    await "all hosts vote" prints 3 voters
+    sleep 10
+    quietly matches "budget.*$namespace" readiness_of 2
+    schedule_anywhere
+    await "the driver is ready" is_driver_ready 2
+    expect_note app kept
 }

@@ -140,3 +140,25 @@ case_api_server_unreachable() {
     await "the claim is bound" prints Bound field pvc/late .status.phase
     expect "the containers" "$(containers_of app-0)" "$containers"
 }
+
+# The deletion stands for the end of the pod's toleration, which takes five minutes.
+case_only_the_kubelet_dies() {
+    local uid kubelet
+    use_chart
+    start_app app 2 'every: never'
+    write_note app unsaved
+    uid=$(uid_of app-0)
+    kubelet=$(lab exec 2 pgrep -x kubelet)
+    lab exec 2 bash -c "kill -STOP $kubelet"
+    await "Kubernetes gives up on the host" matches unreachable taints
+    runs 2 "$uid" sh
+    quietly k delete pod app-0 --wait=false
+    await_claim_event app FailedOver 'repair the kubelet'
+    await "the pod is replaced" is_replaced app-0 "$uid"
+    not runs 2 "$uid" sh
+    expect_note app unsaved
+    lab exec 2 bash -c "kill -KILL $kubelet"
+    await_chart
+    move_app app 2
+    expect_note app unsaved
+}

@@ -3,6 +3,7 @@
 //! - `member`: creates or joins the cluster before `cairnd` starts; `host_dir`: the files that it leaves on the host;
 //! - `csi`, `grpc`: the kubelet's calls; `volumes`: the volumes on this host; `parameters`: those of a storage class;
 //! - `control`: creates and deletes volumes, and moves pods off failed hosts; `health`: checks this host;
+//! - `rollout`: makes an upgrade wait for disruption budgets;
 //! - `api`, `objects`: the client of the API server; `events`: reports to users; `handle`: both together;
 //! - `names`: the names that Cairn and Kubernetes use for each other's objects.
 
@@ -19,6 +20,7 @@ mod member;
 mod names;
 mod objects;
 mod parameters;
+mod rollout;
 mod volumes;
 
 use std::time::Duration;
@@ -55,10 +57,12 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
     let config = csi::Config {
         driver: names::DRIVER.into(),
         node: args.pod.node.clone(),
+        namespace: args.pod.namespace.clone(),
         kubelet_dir: args.kubelet_dir,
         volumes_dir: HostDir::new(&args.pod.host_dir).volumes(),
         endpoints: globals.endpoints(),
         fencing: args.fence,
+        may_evict: args.evict,
     };
     let stop = async move { drop(Interruptions::next(signals).await) };
     let served = tokio::select! {

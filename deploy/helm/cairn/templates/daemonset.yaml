@@ -162,5 +162,6 @@ spec:
         - name: token
           projected:
             sources:
-              - serviceAccountToken: {path: token}
+              # The API server extends a token of exactly this lifetime, so the driver outlasts a dead kubelet.
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
               - configMap: {name: kube-root-ca.crt}

@@ -19,7 +19,8 @@ rules:
   # The label of members, and the taint of failed hosts.
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
   # Failovers, and the restart of pods that were fenced or have lost their mount.
-  - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+  - {apiGroups: [""], resources: [pods], verbs: [get, list, delete]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

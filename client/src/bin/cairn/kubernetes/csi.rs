@@ -2,6 +2,7 @@
 
 mod messages;
 
+use std::future::pending;
 use std::path::PathBuf;
 
 use cairn_store::name::Name;
@@ -12,7 +13,8 @@ use rustix::fs::StatVfs;
 use super::grpc::{Code, Server, Service, Status};
 use super::handle::Kubernetes;
 use super::parameters;
-use super::volumes::Volumes;
+use super::rollout::AwaitedBudgets;
+use super::volumes::{Volumes, orphans};
 use crate::agent::volume::directory::Pod;
 use crate::agent::volume::spec::Spec;
 use crate::terminal::report::Report;
@@ -36,32 +38,50 @@ pub(crate) struct Config {
     pub(crate) driver: String,
     /// Name of this host in Kubernetes.
     pub(crate) node: String,
+    /// Namespace of Cairn's pods.
+    pub(crate) namespace: String,
     pub(crate) kubelet_dir: PathBuf,
     pub(crate) volumes_dir: PathBuf,
     pub(crate) endpoints: Vec<String>,
     /// Whether pods are killed if their lease is not renewed in time.
     pub(crate) fencing: bool,
+    /// Whether pods are moved if the kubelet dies.
+    pub(crate) may_evict: bool,
 }
 
 /// Serves the kubelet until `stop`, and then until the volumes with a mount are saved.
 pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Output = ()>) -> Result<(), Report> {
-    let Config { driver, node, kubelet_dir, volumes_dir, endpoints, fencing } = config;
-    let volumes =
-        Volumes::resume(volumes_dir, endpoints, fencing, kube).map_err(Report::io("cannot resume the volumes"))?;
+    let Config { driver, node, namespace, kubelet_dir, volumes_dir, endpoints, fencing, may_evict } = config;
+    let volumes = Volumes::resume(volumes_dir, endpoints, fencing, kube.clone())
+        .map_err(Report::io("cannot resume the volumes"))?;
     let bind =
         |path: &PathBuf| Server::bind(path).map_err(Report::io(format!("cannot listen on {}", path.display())));
     let socket = kubelet_dir.join("plugins").join(&driver).join("csi.sock");
     let server = bind(&socket)?;
     let registrar = bind(&kubelet_dir.join("plugins_registry").join(format!("{driver}-reg.sock")))?;
     let plugin = NodePlugin { driver, node, socket, volumes };
+    let budgets = AwaitedBudgets::new(&kubelet_dir);
+    let settled = async {
+        if let Err(error) = budgets.settle(kube.api(), &namespace).await {
+            tracing::warn!(%error, "cannot delete the list of disruption budgets");
+        }
+        pending::<()>().await;
+    };
     let stopped = async {
-        stop.await;
+        tokio::select! {
+            () = stop => {}
+            () = settled => {}
+        }
+        if let Err(error) = budgets.add(kube.api(), plugin.volumes.namespaces_with_mounts()).await {
+            tracing::warn!(%error, "cannot record the disruption budgets");
+        }
         plugin.volumes.stop().await;
     };
     tokio::select! {
         () = stopped => Ok(()),
         never = server.serve(&plugin) => match never {},
         never = registrar.serve(&plugin) => match never {},
+        never = orphans::keep_moving(&plugin.volumes, &plugin.node), if may_evict => match never {},
         never = plugin.volumes.keep_pruning() => match never {},
     }
 }

@@ -33,6 +33,7 @@ macro_rules! resources {
 }
 
 resources! {
+    Budget: "apis/policy/v1", "poddisruptionbudgets";
     Claim: "api/v1", "persistentvolumeclaims";
     Class: "apis/storage.k8s.io/v1", "storageclasses";
     Heartbeat: "apis/coordination.k8s.io/v1", "leases";
@@ -95,6 +96,12 @@ pub(super) struct Status {
     pub(super) phase: String,
     conditions: Vec<Value>,
     addresses: Vec<Value>,
+}
+
+impl Status {
+    fn readiness(&self) -> Option<&str> {
+        self.conditions.iter().find(|condition| text(condition, "type") == "Ready").map(|ready| text(ready, "status"))
+    }
 }
 
 /// Returns a text field of a JSON object. Kubernetes omits empty ones.
@@ -169,6 +176,11 @@ impl Host {
         text(first("InternalIP").or_else(|| first("ExternalIP"))?, "address").parse().ok()
     }
 
+    /// Returns whether Kubernetes has stopped waiting for the kubelet's heartbeats.
+    pub(super) fn has_lost_kubelet(&self) -> bool {
+        self.status.readiness() == Some("Unknown")
+    }
+
     /// Returns whether the host has Cairn's taint.
     pub(super) fn is_tainted(&self) -> bool {
         self.spec.taints.iter().any(|taint| text(taint, "key") == TAINT)
@@ -212,6 +224,10 @@ impl Pod {
         self.metadata.namespace == claim.namespace && self.claims().any(|name| name == claim.name)
     }
 
+    pub(super) fn is_ready(&self) -> bool {
+        self.status.readiness() == Some("True")
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
@@ -236,6 +252,31 @@ pub(super) struct Secret {
 impl Secret {
     pub(super) fn text(&self, key: &str) -> Option<String> {
         String::from_utf8(base64_simd::STANDARD.decode_to_vec(self.data.get(key)?).ok()?).ok()
+    }
+}
+
+/// A PodDisruptionBudget.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Budget {
+    pub(super) metadata: Metadata,
+    status: BudgetStatus,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct BudgetStatus {
+    current_healthy: u32,
+    desired_healthy: u32,
+    expected_pods: u32,
+    disruptions_allowed: u32,
+}
+
+impl Budget {
+    /// Returns whether the budget allows no disruption, and lacks a pod that could change that.
+    pub(super) fn awaits_pod(&self) -> bool {
+        let BudgetStatus { current_healthy, desired_healthy, expected_pods, disruptions_allowed } = self.status;
+        disruptions_allowed == 0 && expected_pods > 0 && current_healthy < expected_pods.max(desired_healthy)
     }
 }
 

@@ -4,13 +4,15 @@
 //!
 //! - `supervisor`: keeps one volume's agent running; `demand`: decides when that agent leaves;
 //! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard;
-//! - `first_use`: lets a volume start empty only once.
+//! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead.
 
 mod demand;
 mod evictions;
 mod first_use;
+pub(super) mod orphans;
 mod supervisor;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -196,6 +198,12 @@ impl Volumes {
         statvfs(dir.path()).map_err(io::Error::from).map_err(failed("examine the disk"))
     }
 
+    /// Returns the namespaces of the pods that [`Volumes::stop`] restarts.
+    pub(super) fn namespaces_with_mounts(&self) -> BTreeSet<String> {
+        let mounted = self.staged().into_iter().filter(|dir| dir.spec().is_ok_and(|spec| spec.parameters.has_mount));
+        mounted.flat_map(|dir| dir.pods().unwrap_or_default()).map(|pod| pod.namespace).collect()
+    }
+
     /// Ends the agents. The guards keep the leases of all volumes that stay, or are not saved in time.
     pub(super) async fn stop(&self) {
         self.shared.set_stopping();
@@ -229,6 +237,10 @@ impl Volumes {
 
     fn dir(&self, name: &Name) -> VolumeDir {
         VolumeDir::of(&self.root, name)
+    }
+
+    fn staged(&self) -> Vec<VolumeDir> {
+        self.shared.staged().keys().map(|name| self.dir(name)).collect()
     }
 
     fn directories(&self) -> io::Result<impl Iterator<Item = VolumeDir>> {

@@ -18,6 +18,8 @@ pub(super) struct Condition {
     pub(super) is_ready: bool,
     /// Whether the current agent was asked to leave.
     pub(super) is_leaving: bool,
+    /// Whether the last agent has saved and released the volume, and no other has started.
+    pub(super) has_left: bool,
     /// The agent's last problem since it became ready or was asked to leave.
     pub(super) trouble: Option<String>,
 }
@@ -88,6 +90,7 @@ mod tests {
                 asked_at: facts.contains("asked").then_some(start),
                 awaits_kubelet: false,
                 is_ready: false,
+                has_left: false,
                 is_leaving: facts.contains("leaving"),
                 trouble: facts.contains("trouble").then(String::new),
             };

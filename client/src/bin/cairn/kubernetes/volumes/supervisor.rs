@@ -95,7 +95,10 @@ impl Supervisor {
                 );
                 false
             });
-            self.condition.send_modify(|condition| condition.is_ready = false);
+            self.condition.send_modify(|condition| {
+                condition.is_ready = false;
+                condition.has_left = has_left;
+            });
             // Evicted pods must be deleted before the supervisor ends.
             while has_left && self.has_only_evicted_pods() {
                 sleep(CHECK_INTERVAL).await;
@@ -146,7 +149,10 @@ impl Supervisor {
             self.pods.dir.set_staged(&self.spec)?;
         }
         let mut changes = self.condition.subscribe();
-        self.condition.send_modify(|condition| condition.is_leaving = false);
+        self.condition.send_modify(|condition| {
+            condition.is_leaving = false;
+            condition.has_left = false;
+        });
         let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave, may_create)?;
         let (notices, mut requests) = socket.into_split();
         let mut notices = BufReader::new(notices).lines();
