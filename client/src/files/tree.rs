@@ -62,7 +62,7 @@ pub use pack::pack;
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
 pub use selection::{Pattern, Selection};
-pub(crate) use size::SizeCheck;
+pub(crate) use size::size_above;
 pub(crate) use stream::TarStream;
 pub use unpack::{unpack, unpack_as};
 pub use walk::{Found, Unread, open_root, walk_selected};

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use cairn_store::attributes::Attributes;
 use cairn_store::id::Incarnation;
 use cairn_store::node::Role;
-use cairn_store::segment::{Ack, Kind};
+use cairn_store::segment::{Ack, Kind, SIZE_MAX};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -26,7 +26,7 @@ use crate::connection::{Client, Contact, Session, too_old};
 use crate::files::blocking::{StopOnDrop, blocking};
 use crate::files::source::SourceFile;
 use crate::files::torn;
-use crate::files::tree::describe_file;
+use crate::files::tree::{describe_file, size_above};
 use crate::protocol::api::file::{Inline, Save, SaveDetails};
 use crate::protocol::api::{Code, Error, Hello, SaveRequest, Saved};
 use crate::protocol::fault::{Fault, FileFault};
@@ -140,8 +140,11 @@ impl SaveJob {
             }
             Source::Stream(stream) => job.supply = Some(StreamSource::Stream(stream)),
             Source::Tree(path) => {
-                let root = path.clone();
-                blocking(move || torn::check(&root)).await??;
+                let (root, selected) = (path.clone(), selection.clone());
+                let check = move || torn::check(&root).map(|()| size_above(&root, &selected, SIZE_MAX));
+                if let Some(size) = blocking(check).await?? {
+                    check_size(path.display(), size)?;
+                }
                 job.request.kind = Kind::Tree;
                 job.supply = Some(StreamSource::Tree(path, selection));
             }

@@ -8,9 +8,8 @@ use cairn_store::segment::SIZE_MAX;
 
 use crate::files::source::{BUFFER_BYTES, Report, SourceFile};
 use crate::files::tree::walk::followed;
-use crate::files::tree::{Selection, SizeCheck, pack_with};
+use crate::files::tree::{Selection, pack_with};
 use crate::protocol::fault::{Fault, FileFault};
-use crate::protocol::limits::check_size;
 
 /// A source that the client writes into the spool.
 pub(super) enum StreamSource {
@@ -35,29 +34,11 @@ impl StreamSource {
     pub(super) fn write_to(self, file: &File, path: &Path, report: &mut Report<'_>) -> Result<Vec<String>, Fault> {
         match self {
             Self::Stream(stream) => drain(stream, file, path, report).map(|()| Vec::new()),
-            Self::Tree(root, selection) => pack(&root, &selection, file, path, report),
+            Self::Tree(root, selection) => {
+                pack_with(&followed(&root), &selection, file, path, report, &mut |_, _| Ok(None))
+            }
         }
     }
-}
-
-fn pack(
-    root: &Path,
-    selection: &Selection,
-    file: &File,
-    path: &Path,
-    report: &mut Report<'_>,
-) -> Result<Vec<String>, Fault> {
-    let mut check = SizeCheck::new(root, selection, SIZE_MAX);
-    let mut oversize = None;
-    let mut checked = |done| {
-        oversize = check.oversize(done);
-        if oversize.is_some() { Err(io::ErrorKind::FileTooLarge.into()) } else { report(done) }
-    };
-    let packed = pack_with(&followed(root), selection, file, path, &mut checked, &mut |_, _| Ok(None));
-    if let Some(size) = oversize {
-        check_size(root.display(), size)?;
-    }
-    packed
 }
 
 fn drain(mut stream: impl Read, mut file: &File, path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
