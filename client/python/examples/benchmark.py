@@ -33,7 +33,7 @@ from cairnstore.torch import Checkpoint
 
 RANKS = 2
 TENSOR_MEBIBYTES = 8
-#: Saves of 1 KiB for each run, by the seconds between them. In a tight loop, `create` omits its check.
+#: Saves of 1 KiB for each run, by the seconds between them.
 SMALL_SAVES = {0: 200, 0.2: 10}
 #: Pause before each measurement.
 SETTLE_SECONDS = 0.3
