@@ -84,7 +84,11 @@ async fn round(
     let ((), (), safe) = tokio::try_join!(inject, save_all(cluster), save_globally(cluster, number * GLOBAL_SAVES))?;
     if cluster.rng.below(2) == 0 {
         // After this jump, interrupted and unreported uploads are orphaned.
+        let expired = newest(cluster)?.time.after(COMMIT_WINDOW);
         jump(cluster, COMMIT_WINDOW * 3 / 2);
+        // A save that starts before the log has the new time would get expired receipts.
+        let has_jumped = || newest(cluster).ok().filter(|state| state.time > expired);
+        cluster.until("the jump of log time", has_jumped).await?;
         sleep(WORKERS).await;
     }
     if fault == Fault::Gone && at.is_none() {

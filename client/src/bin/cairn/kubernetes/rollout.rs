@@ -1,7 +1,7 @@
 //! Makes an upgrade wait for the disruption budgets of the pods that it restarts.
 //!
 //! A driver that stops must restart the pods whose mounts it serves. It first records the intact budgets in their
-//! namespaces. The next driver on the host is unready until those have recovered, so the DaemonSet does not go on.
+//! namespaces. The next driver on the host is unready until those have recovered, which holds up the DaemonSet.
 
 use std::collections::BTreeSet;
 use std::error::Error as StdError;
