@@ -53,7 +53,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::{self, Frame, Refusal, WireError};
+use cairn_client::protocol::wire::{self, Frame, Refusal, RefusalCode, WireError};
 use cairn_store::disk::small_copy_id;
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::level::Level;
@@ -64,8 +64,8 @@ use crate::access::gate::caller::{Caller, Share};
 use crate::cluster::Cluster;
 use crate::env::{Env, Stream};
 use crate::global::GlobalStorage;
-use crate::storage::Storage;
 use crate::storage::in_use::Versions;
+use crate::storage::{Storage, refusal};
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
 
@@ -200,5 +200,5 @@ impl Transfers {
 
 /// Returns the refusal of a transfer that got no permit.
 fn too_busy() -> Refusal {
-    Refusal::transfer_limit()
+    refusal(RefusalCode::Busy, "this node has reached its limit of concurrent transfers")
 }

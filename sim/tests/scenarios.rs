@@ -233,7 +233,7 @@ fn abandoned_last_copies_count_again_when_their_node_returns() {
 }
 
 #[test]
-fn fetch_waits_for_a_holder_at_its_limit_of_transfers() {
+fn fetch_from_a_holder_at_its_limit_of_transfers_can_be_retried() {
     play("busy_holder");
 }
 

@@ -233,19 +233,6 @@ pub struct Refusal {
     pub message: String,
 }
 
-impl Refusal {
-    /// Maximum time for which a load repeats a pull that gets [`Refusal::transfer_limit`].
-    #[doc(hidden)]
-    pub const QUEUE_MAX: Duration = Duration::from_secs(3600);
-
-    /// Returns the refusal of a transfer that has waited in vain for a permit. Loads recognise it by its text, because its
-    /// code also reports faults.
-    #[doc(hidden)]
-    pub fn transfer_limit() -> Self {
-        Self { code: RefusalCode::Busy, message: "this node has reached its limit of concurrent transfers".into() }
-    }
-}
-
 /// The category of a refusal. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefusalCode {

@@ -28,7 +28,6 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Kind, Version};
 use rustix::fs::ioctl_ficlone;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use crate::connection::Client;
 use crate::connection::retry::{Failure, Retry};
@@ -38,7 +37,6 @@ use crate::files::folder_of;
 use crate::files::replaced::Replaced;
 use crate::protocol::api::{Code, Error, Loaded};
 use crate::protocol::fault::{Fault, FileFault};
-use crate::protocol::wire::Refusal;
 use crate::requests::fetch::{ChangeFetch, Earlier, Fetch, FetchError, Range, Wanted};
 use crate::requests::progress::{Observer, Phase, Step};
 use crate::requests::spool::Spool;
@@ -363,7 +361,6 @@ impl Delivery {
         let reader = async {
             let mut next = self.range.first_block();
             let mut retry = Retry::new(client.timeout(), false);
-            let queue_until = Instant::now() + Refusal::QUEUE_MAX;
             let table = loop {
                 match self.fetch(client, &blocks, &shape, earlier.clone(), &mut next, &mut retry).await {
                     Ok(table) => break table,
@@ -373,10 +370,6 @@ impl Delivery {
                         return Err(if begun { bad.into_final() } else { bad });
                     }
                     Err(error) => {
-                        let is_busy = matches!(&error, FetchError::Refused(why) if *why == Refusal::transfer_limit());
-                        if is_busy && Instant::now() < queue_until {
-                            retry.progress();
-                        }
                         let passing = error.passing() || error.is_denied() && client.awaits_key(false);
                         let code = if error.is_denied() { Code::Denied } else { Code::Unavailable };
                         let error = Error::new(code, format!("cannot fetch from {}: {error}", self.data));

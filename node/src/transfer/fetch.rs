@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use cairn_client::connection::backoff::Backoff;
 use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::wire::Refusal;
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
 use cairn_store::disk::Toc;
@@ -37,7 +36,7 @@ use crate::support::jobs::Meter;
 use crate::transfer::pull::{Incoming, PullError, Wanted};
 use crate::transfer::{QUARANTINED, Transfers};
 
-/// Maximum number of rounds over all sources while no byte has arrived. Rounds with a busy holder do not count.
+/// Maximum number of rounds over all sources while no byte has arrived. A busy source may deliver in a later round.
 const ROUNDS_MAX: u32 = 3;
 /// Back-off between two rounds. It grows from the second consecutive round without progress.
 const ROUND_BACKOFF: Backoff = Backoff::linear(Duration::from_millis(300));
@@ -111,8 +110,6 @@ enum Taken {
     All,
     /// The source does not have the version.
     Nothing,
-    /// The holder is at its limit of transfers.
-    Busy { why: String },
     /// The source failed before the copy was complete. `transient` means that a retry may succeed.
     Less { why: String, transient: bool },
 }
@@ -263,11 +260,9 @@ impl Fetch<'_> {
         // A holder with a bad block may have the other parts. The first round skips holders that have timed out.
         failed.retain(|_, taken| matches!(taken, Taken::Less { transient: true, .. }));
         let mut before = 0;
-        let queue_until = transfers.env.clock.now() + Refusal::QUEUE_MAX;
         loop {
             let mut reasons = Vec::from_iter(self.own_reason(bad_here));
             let mut any_transient = false;
-            let mut is_queued = false;
             for source in self.sources() {
                 let taken = match source {
                     Provider::Holder(holder) => match failed.remove(&holder.node) {
@@ -279,12 +274,6 @@ impl Fetch<'_> {
                 match taken {
                     Taken::All => return Ok(delivered),
                     Taken::Nothing => {}
-                    Taken::Busy { why } => {
-                        reasons.push(why);
-                        any_transient = true;
-                        is_queued = transfers.env.clock.now() < queue_until;
-                        incoming.meter.tick(1);
-                    }
                     Taken::Less { why, transient } => {
                         reasons.push(why);
                         any_transient |= transient;
@@ -292,7 +281,7 @@ impl Fetch<'_> {
                 }
             }
             let now = transfers.env.clock.now();
-            if is_queued || total(&delivered) + incoming.reused() > before {
+            if total(&delivered) + incoming.reused() > before {
                 (fruitless, give_up) = (0, deadline.max(now + RESUME_MAX));
             } else {
                 fruitless += 1;
@@ -339,9 +328,6 @@ impl Fetch<'_> {
             Err(error) => error,
         };
         let node = transfers.cluster.name_of(source.node);
-        if matches!(&error, PullError::Refused(refusal) if *refusal == Refusal::transfer_limit()) {
-            return Ok(Taken::Busy { why: format!("{node}: {error}") });
-        }
         tracing::warn!(name = %self.segment.name, request = %self.request, %node, copy = %source.copy, %error, "failed to pull from a source");
         let is_suspect = error.suggests_bad_copy();
         // No need to verify a copy that is already recorded as corrupt or missing.

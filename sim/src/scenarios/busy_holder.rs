@@ -1,20 +1,15 @@
-//! The only holder of a version stays at its limit of transfers for longer than a fetch tries a failing source. The fetch
-//! waits, and reports progress so that its client waits too.
+//! The only holder of a version is at its limit of transfers. A fetch fails with an error that its client retries until
+//! `--timeout`, and succeeds once the holder has a free permit.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use cairn_client::protocol::api::SaveRequest;
 use cairn_node::support::jobs::Meter;
 use cairn_node::transfer::fetch::register::fetch_copy;
 use futures::future::join_all;
-use tokio::time::timeout;
 
 use crate::cluster::Cluster;
-
-/// Time for which the holder is busy. It exceeds the fetch's deadline.
-const BUSY: Duration = Duration::from_secs(40);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let request = SaveRequest { replicas: 0, ..cluster.save_request("job/state")? };
@@ -28,15 +23,14 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     });
     let permits = permits.await;
 
-    let meter = Arc::new(Meter::default());
-    let part = meter.part();
     let loader = cluster.machine("n2")?;
-    let fetched = loader.send(move |core| async move { fetch_copy(&core.transfers, segment, version, &part).await });
-    let mut fetched = std::pin::pin!(fetched);
-    let early = timeout(BUSY, fetched.as_mut()).await;
-    ensure!(early.is_err(), "the fetch did not wait: {early:?}");
-    ensure!(meter.ticks() > 1, "the waiting fetch reported no progress");
+    let fetch = || {
+        let part = Arc::new(Meter::default()).part();
+        loader.send(move |core| async move { fetch_copy(&core.transfers, segment, version, &part).await })
+    };
+    let refused = fetch().await.context("the node has stopped")?.err().context("the busy holder has delivered")?;
+    ensure!(refused.retryable && refused.message.contains("limit of concurrent transfers"), "{refused:?}");
     drop(permits);
-    fetched.await.context("the node has stopped")??;
+    fetch().await.context("the node has stopped")??;
     Ok(())
 }

@@ -53,7 +53,7 @@ impl Fetch<'_> {
         }
         let mut failed = BTreeMap::new();
         for (holder, pulled) in sharers.iter().zip(ended.into_values()) {
-            if let less @ (Taken::Less { .. } | Taken::Busy { .. }) = self.judge(holder, pulled, delivered)? {
+            if let less @ Taken::Less { .. } = self.judge(holder, pulled, delivered)? {
                 failed.insert(holder.node, less);
             }
         }

@@ -34,9 +34,7 @@ impl Fetch<'_> {
                 Ok(Some(pulled)) => pulled,
                 Ok(None) => break,
                 Err(error) => {
-                    let taken = self.judge(&holder, (0, Err(error)), &mut Vec::new())?;
-                    meter.tick(matches!(taken, Taken::Busy { .. }).into());
-                    failed.insert(holder.node, taken);
+                    failed.insert(holder.node, self.judge(&holder, (0, Err(error)), &mut Vec::new())?);
                     continue;
                 }
             };
