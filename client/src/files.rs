@@ -9,7 +9,8 @@
 //! **Writing**, from the top layer down
 //! - `atomic_file`: creates a file or a directory beside its destination, and then renames it;
 //! - [`replaced`]: keeps the content that it replaces; [`sync`]: makes a tree durable;
-//! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete.
+//! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete;
+//! - `sibling`: the names of such markers and copies.
 //!
 //! `blocking` runs such work on a thread that does not outlive its caller.
 
@@ -17,6 +18,7 @@ pub(crate) mod atomic_file;
 pub(crate) mod blocking;
 pub mod fcntl;
 pub mod replaced;
+mod sibling;
 pub mod source;
 pub mod sqlite;
 pub mod sync;
@@ -34,6 +36,8 @@ use rustix::fs::{CWD, RenameFlags, fstatvfs, renameat_with};
 use rustix::io::Errno;
 
 use crate::protocol::fault::{Fault, FileFault};
+
+pub use sibling::sibling;
 
 /// Size of the copy buffer, in bytes.
 pub const BUFFER_BYTES: usize = 1 << 20;

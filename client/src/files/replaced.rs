@@ -29,7 +29,7 @@ use rustix::fs::{fstatvfs, syncfs};
 use crate::files::temporary::discard;
 use crate::files::tree::check_unmounted;
 use crate::files::tree::walk::walk;
-use crate::files::{folder_of, rename_new, sqlite};
+use crate::files::{folder_of, rename_new, sibling, sqlite};
 use crate::protocol::fault::FileFault;
 
 pub use crate::files::{sync_folder_of, taken};
@@ -69,7 +69,7 @@ pub fn keep_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
     move_aside(path, |path| {
         let free = free_name(path)?;
         // Create the marker first, so that the copy is never unprotected.
-        File::create_new(protection(&free)?)?.sync_all()?;
+        File::create_new(protection(&free))?.sync_all()?;
         Ok(free)
     })
 }
@@ -221,7 +221,7 @@ fn disk_bytes(copy: &Path) -> u64 {
 fn replaced(path: &Path) -> Vec<PathBuf> {
     // A rename or a new hard link updates the ctime.
     let age = |there: &Metadata| (there.ctime(), there.ctime_nsec());
-    let is_protected = |copy: &PathBuf| protection(copy).is_ok_and(|file| fs::symlink_metadata(file).is_ok());
+    let is_protected = |copy: &PathBuf| fs::symlink_metadata(protection(copy)).is_ok();
     let all = copies(path).into_iter().filter(|copy| !is_protected(copy));
     let mut dated: Vec<_> =
         all.filter_map(|copy| Some((files_of(&copy).first().map(|(_, there)| age(there))?, copy))).collect();
@@ -246,7 +246,7 @@ fn free_name(path: &Path) -> io::Result<PathBuf> {
     let free = (1..=COPIES_MAX).map(|number| named(path, number)).find(|name| files_of(name).is_empty());
     let free =
         free.ok_or_else(|| io::Error::other(format!("the limit of {COPIES_MAX} replaced copies has been reached")))?;
-    match fs::remove_file(protection(&free)?) {
+    match fs::remove_file(protection(&free)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(free),
     }
@@ -266,20 +266,12 @@ fn copies(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the name of the file that protects a copy.
-fn protection(copy: &Path) -> io::Result<PathBuf> {
-    let name = copy.file_name().ok_or(ErrorKind::InvalidInput)?;
-    let mut hidden = OsString::from(".");
-    hidden.push(name);
-    hidden.push(KEEP);
-    Ok(copy.with_file_name(hidden))
+fn protection(copy: &Path) -> PathBuf {
+    sibling(copy, ".", KEEP)
 }
 
 /// Returns the name of a copy. The first copy has no number.
 fn named(path: &Path, number: u32) -> PathBuf {
-    let mut name = OsString::from(path.file_name().unwrap_or_default());
-    name.push(REPLACED);
-    if number > 1 {
-        name.push(format!("-{number}"));
-    }
-    path.with_file_name(name)
+    let suffix = if number > 1 { format!("{REPLACED}-{number}") } else { REPLACED.into() };
+    sibling(path, "", &suffix)
 }

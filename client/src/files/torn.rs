@@ -4,7 +4,6 @@
 //! file `.NAME.cairn-torn` exists beside the path during both, and therefore outlives a kill. An agent moves a torn
 //! path aside, a save refuses it, and a load that replaces the path removes the marker.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use rustix::process::geteuid;
 
-use crate::files::folder_of;
+use crate::files::{folder_of, sibling};
 use crate::protocol::fault::FileFault;
 
 /// Marks `path` as torn. The marker is durable only once its directory is synced.
@@ -52,8 +51,5 @@ pub(crate) fn check(path: &Path) -> Result<(), FileFault> {
 }
 
 fn marker(path: &Path) -> PathBuf {
-    let mut name = OsString::from(".");
-    name.push(path.file_name().unwrap_or_default());
-    name.push(".cairn-torn");
-    path.with_file_name(name)
+    sibling(path, ".", ".cairn-torn")
 }

@@ -99,6 +99,19 @@ fn kept_copies_are_never_removed() {
 }
 
 #[test]
+fn longest_names_that_differ_only_at_their_ends_get_separate_copies() {
+    let dir = tempfile::tempdir().unwrap();
+    let paths = ["a", "b"].map(|end| dir.path().join("é".repeat(127) + end));
+    let copies = paths.each_ref().map(|path| {
+        fs::write(path, "kept").unwrap();
+        keep_aside(path).unwrap().unwrap();
+        fs::write(path, "old").unwrap();
+        vec![put_aside(path).unwrap().unwrap()]
+    });
+    assert_eq!(paths.map(|path| remove_all(&path)), copies);
+}
+
+#[test]
 fn a_database_moves_with_its_unfinished_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");

@@ -2,7 +2,6 @@
 
 mod selected;
 
-use std::ffi::OsString;
 use std::fs::{self, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::ops::ControlFlow;
@@ -15,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use cairn_client::agent::cut::Source;
 use cairn_client::agent::machine::{Mark, Print};
 use cairn_client::files::replaced::{Replaced, sync_folder_of};
+use cairn_client::files::sibling;
 use cairn_client::files::sqlite::{self, is_database};
 use cairn_client::files::sync::sync_tree;
 use cairn_client::files::tree::{self, Selection, pack_with, walk_selected};
@@ -256,10 +256,7 @@ impl StatePath {
 
     /// Returns the path of a hidden sibling: a dot, the state's file name, and `end`.
     pub(crate) fn hidden(&self, end: &str) -> PathBuf {
-        let mut name = OsString::from(".");
-        name.push(self.path.file_name().unwrap_or_default());
-        name.push(end);
-        self.path.with_file_name(name)
+        sibling(&self.path, ".", end)
     }
 
     fn mark_path(&self) -> PathBuf {
