@@ -9,6 +9,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Mutex, PoisonError};
 
+use cairn_client::protocol::key::local;
+
 /// Ports for tests. They exclude the default ports of `cairnd`, the range from which `cairnd dev --base-port 0` draws,
 /// and the kernel's ephemeral ports.
 const RANGES: [Range<u16>; 3] = [2_048..7_168, 7_680..9_984, 61_056..65_408];
@@ -21,6 +23,12 @@ static POOL: Mutex<Pool> = Mutex::new(Pool::new());
 /// Reserves `count` consecutive ports that are currently free.
 pub fn reserve(count: u16) -> Range<u16> {
     POOL.lock().unwrap_or_else(PoisonError::into_inner).reserve(count)
+}
+
+/// A stopped node whose directory was kept still has a key for its port, and clients trust no other server there.
+fn is_free(port: u16) -> bool {
+    let addresses = ["127.0.0.1", "0.0.0.0"].map(|host| format!("{host}:{port}"));
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() && matches!(local::find(&addresses), Ok(None))
 }
 
 struct Pool {
@@ -44,7 +52,7 @@ impl Pool {
             }
             let ports = self.unused.start..self.unused.start + count;
             self.unused.start = ports.end;
-            if ports.clone().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()) {
+            if ports.clone().all(is_free) {
                 return ports;
             }
         }
