@@ -118,6 +118,7 @@ case_driver_awaits_a_disruption_budget() {
     await "the budget is intact" prints 1 field pdb/app .status.disruptionsAllowed
     quietly kubectl cordon "${HOSTS[@]/#/host-}"
     quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 2)"
+    await_claim_event app Restarting 'driver .* is restarting'
     await "the new driver runs" matches "budget.*$namespace" readiness_of 2
     await "all hosts vote" prints 3 voters
     sleep 10

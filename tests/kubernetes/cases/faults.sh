@@ -27,7 +27,7 @@ case_partitioned_host() {
         not runs 2 "${uids[$app]}" sh
     done
     lab heal-node 2
-    await_claim_event whole StateSetAside data.replaced
+    await_claim_event whole StateSetAside 'on host-2: .*data.replaced'
     expect "the files set aside" "$(cat "$state/host-2$HOST_DIR"/volumes/*"$namespace"_whole*/data.replaced/note)" saved
     await_chart
 }

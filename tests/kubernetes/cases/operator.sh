@@ -17,6 +17,7 @@ case_apps_history_and_rollback() {
     await "the volume is listed without an alarm" prints 'running host-2 []' app_status "$name"
     uid=$(uid_of app-0)
     quietly in_driver 3 cairn rollback "$name" --version "$version"
+    await_claim_event app Restarting 'rolled back'
     await "the pod is replaced" is_replaced app-0 "$uid"
     expect_note app good
 }

@@ -83,6 +83,10 @@ impl Events {
         Self { api, host: host.into(), outbox: Mutex::default() }
     }
 
+    pub(super) fn host(&self) -> &str {
+        &self.host
+    }
+
     /// Logs and queues an event, unless it repeats a recent one.
     pub(super) fn report(&self, subject: Subject, event: Event) {
         if self.outbox().add(&subject, &event, Instant::now()) {

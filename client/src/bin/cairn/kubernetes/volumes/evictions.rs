@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::supervisor::Shared;
 use crate::agent::volume::directory::Pod;
 use crate::agent::volume::pods::Pods;
 use crate::agent::volume::spec::Spec;
 use crate::agent::volume::target;
 use crate::kubernetes::events::Event;
-use crate::kubernetes::handle::Kubernetes;
 use crate::kubernetes::objects::ObjectRef;
 
 /// Interval at which the records of the pods, and the guard, are checked.
@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) struct Evictions<'a> {
-    pub(super) kube: &'a Kubernetes,
+    pub(super) shared: &'a Shared,
     pub(super) spec: &'a Spec,
     pub(super) pods: &'a Pods,
 }
@@ -45,7 +45,7 @@ impl Evictions<'_> {
     }
 
     async fn delete(&self, pod: &Pod) -> bool {
-        let deleted = self.kube.delete_pod(&reference(pod)).await;
+        let deleted = self.shared.kube.delete_pod(&reference(pod)).await;
         deleted.inspect_err(|error| tracing::warn!(%error, pod = pod.name, "cannot delete an evicted pod")).is_ok()
     }
 
@@ -58,14 +58,17 @@ impl Evictions<'_> {
             );
             Event::warning("Fenced", text)
         } else {
-            let text = format!(
-                "the pod {name} is being deleted, because its volume is rolled back or moved, or has a mount whose \
-                 driver restarts; create the pod again if it has no controller"
-            );
+            let cause = if self.shared.is_stopping() {
+                "the driver that serves its volume's mount is restarting"
+            } else {
+                "its volume is being rolled back or moved"
+            };
+            let text =
+                format!("the pod {name} is being deleted, because {cause}; create it again if it has no controller");
             Event::normal("Restarting", text)
         };
-        self.kube.on_pod(&reference(pod), event.clone());
-        self.kube.on_volume(self.spec.name.as_str(), event);
+        self.shared.kube.on_pod(&reference(pod), event.clone());
+        self.shared.kube.on_volume(self.spec.name.as_str(), event);
     }
 
     /// Thaws pods that have no guard, and keeps fenced pods down. With `fencing`, enforces a dead guard's deadline.

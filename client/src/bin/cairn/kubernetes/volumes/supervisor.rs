@@ -74,7 +74,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) async fn run(self) {
-        let evictions = Evictions { kube: &self.shared.kube, spec: &self.spec, pods: &self.pods };
+        let evictions = Evictions { shared: &self.shared, spec: &self.spec, pods: &self.pods };
         tokio::select! {
             () = self.run_agents() => {}
             never = evictions.keep_deleting() => match never {},
@@ -270,9 +270,9 @@ impl Supervisor {
         }
     }
 
-    /// Puts an event on the claim and its pods.
+    /// Puts an event on the claim and its pods. The event names this host, because the pod may already run on another.
     fn report(&self, reason: Reason, text: String) {
-        let event = Event::warning(reason.as_str(), text.clone());
+        let event = Event::warning(reason.as_str(), format!("on {}: {text}", self.shared.kube.events().host()));
         for pod in self.pods.list().unwrap_or_default() {
             self.shared.kube.on_pod(&reference(&pod), event.clone());
         }
