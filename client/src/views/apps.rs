@@ -128,7 +128,9 @@ impl View for Apps<'_> {
         let mut notes: Vec<String> = alarms.map(|alarm| escaped(&alarm.message)).collect();
         if !self.silent_nodes.is_empty() {
             let nodes = self.silent_nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
-            notes.push(format!("no report from {nodes}; see `cairn node ls` and `cairn cluster upgrade`"));
+            notes.push(format!(
+                "no report from {nodes}; if `cairn node ls` shows no outage, see `cairn cluster upgrade`"
+            ));
         }
         if notes.is_empty() { rows } else { format!("{rows}\n\n{}", notes.join("\n")) }
     }
