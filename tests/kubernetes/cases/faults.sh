@@ -141,6 +141,12 @@ case_api_server_unreachable() {
     expect "the containers" "$(containers_of app-0)" "$containers"
 }
 
+# token_days HOST: the lifetime of the driver's token, which only a kubelet renews.
+token_days() {
+    in_driver "$1" cat /var/run/secrets/kubernetes.io/serviceaccount/token |
+        jq -R 'split(".")[1] | gsub("-"; "+") | gsub("_"; "/") | @base64d | fromjson | (.exp - .iat) / 86400 | floor'
+}
+
 # The deletion stands for the end of the pod's toleration, which takes five minutes.
 case_only_the_kubelet_dies() {
     local uid kubelet
@@ -148,6 +154,7 @@ case_only_the_kubelet_dies() {
     start_app app 2 'every: never'
     write_note app unsaved
     uid=$(uid_of app-0)
+    quietly exceeds 1 token_days 2
     kubelet=$(lab exec 2 pgrep -x kubelet)
     lab exec 2 bash -c "kill -STOP $kubelet"
     await "Kubernetes gives up on the host" matches unreachable taints
@@ -157,6 +164,7 @@ case_only_the_kubelet_dies() {
     await "the pod is replaced" is_replaced app-0 "$uid"
     not runs 2 "$uid" sh
     expect_note app unsaved
+    expect "the orderly stops" "$(in_app app 'grep terminated /data/log | wc -l')" 1
     lab exec 2 bash -c "kill -KILL $kubelet"
     await_chart
     move_app app 2

@@ -49,7 +49,11 @@ spec:
       containers:
         - name: app
           image: lab.invalid/postgres:1
-          command: [sh, -c, 'trap exit INT; touch /data/log && exec >> /data/log; while :; do date; sleep 0.5; done']
+          command:
+            - sh
+            - -c
+            - trap exit INT; trap 'echo terminated; exit' TERM;
+              touch /data/log && exec >> /data/log; while :; do date; sleep 0.5; done
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: data, mountPath: /data, ${mount:-}}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: $2, ${source:-}}}]
