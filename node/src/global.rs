@@ -394,6 +394,7 @@ impl GlobalStorage {
             most: STEPS_MAX,
             busy: if mine { self.busy(self.env.clock.now()) } else { Default::default() },
             paused: state.uploads.keys().copied().filter(|segment| mine && self.is_paused(state, *segment)).collect(),
+            down: state.members.keys().copied().filter(|node| !state.is_up(*node)).collect(),
             uploads: state.uploads.clone(),
             time: state.time,
         }

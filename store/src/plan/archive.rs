@@ -45,6 +45,8 @@ pub struct Rule {
     pub busy: BTreeSet<(SegmentId, Version)>,
     /// Segments whose next upload has to wait.
     pub paused: BTreeSet<SegmentId>,
+    /// The members that are down, with or without global storage.
+    pub down: BTreeSet<NodeId>,
     /// The recorded uploads, including expired ones.
     pub uploads: OrdMap<SegmentId, Upload>,
     /// The current log time.
@@ -182,7 +184,7 @@ fn uploader(
         None => (false, order(site)),
     };
     let holders = record.durable().filter_map(|copy| sites.get(&copy.node)).filter(|site| site.up);
-    let is_there = record.durable().next().is_some();
+    let is_there = record.durable().any(|copy| !rule.down.contains(&copy.node));
     let others = sites.values().filter(|site| site.up && (put || (is_there && !site.draining)));
     let holder = holders.min_by_key(|site| rank(site));
     holder.or_else(|| others.min_by_key(|site| (!put && site.free < record.size, rank(site)))).map(|site| site.node)
@@ -212,6 +214,7 @@ mod tests {
             most: 10,
             busy,
             paused: BTreeSet::new(),
+            down: BTreeSet::new(),
             uploads: OrdMap::new(),
             time: LogTime(10),
         }
@@ -321,6 +324,8 @@ mod tests {
         // If no holder reaches global storage, another member uploads. A version without copies cannot be uploaded.
         let non_holder = plan(&[site(3, false)], segments(), &Rule { me: Some(NodeId(3)), ..rule() });
         assert_eq!(numbers(&non_holder), [(1, 1), (2, 1), (1, 2), (1, 3)]);
+        let unreachable = Rule { me: Some(NodeId(3)), down: [1, 2].map(NodeId).into(), ..rule() };
+        assert_eq!(numbers(&plan(&[site(3, false)], segments(), &unreachable)), [(1, 1), (1, 2), (1, 3)]);
         // A draining node does not fetch a copy.
         let leaving = [Site { draining: true, ..site(3, false) }];
         assert_eq!(numbers(&plan(&leaving, segments(), &Rule { me: Some(NodeId(3)), ..rule() })), []);
