@@ -90,6 +90,7 @@ pub fn plan<'a>(
     let mut steps: BinaryHeap<Step> = BinaryHeap::new();
     let mut plan = Plan::default();
     for (segment, archive) in segments {
+        let first = archive.and_then(|archive| first_in_new_storage(&sites, segment, archive, rule));
         for (version, record) in &segment.versions {
             if !waits(segment, *version, archive, rule) {
                 continue;
@@ -101,7 +102,8 @@ pub fn plan<'a>(
             let put =
                 archive.and_then(|archive| archive.objects.get(version)).is_some_and(|object| is_put(object, rule));
             let mine = rule.me.is_some() && uploader(&sites, segment.id, record, put, rule) == rule.me;
-            if mine && !rule.paused.contains(&segment.id) && !rule.busy.contains(&(segment.id, *version)) {
+            let is_due = !rule.paused.contains(&segment.id) && first.is_none_or(|first| first == *version);
+            if mine && is_due && !rule.busy.contains(&(segment.id, *version)) {
                 let (created, size) = (record.created, record.size);
                 steps.push(Step { created, segment: segment.id, version: *version, size });
                 if steps.len() > rule.most {
@@ -111,6 +113,23 @@ pub fn plan<'a>(
         }
     }
     Plan { steps: steps.into_sorted_vec(), ..plan }
+}
+
+/// Returns the newest version that can be uploaded, if the segment has objects only in former storage. That version
+/// goes first, because the older ones may take hours.
+fn first_in_new_storage(
+    sites: &BTreeMap<NodeId, Site>,
+    segment: &Segment,
+    archive: &Archive,
+    rule: &Rule,
+) -> Option<Version> {
+    if objects_in_former_storage(archive, rule) == 0 || archive.objects.values().any(|object| is_put(object, rule)) {
+        return None;
+    }
+    let newest = segment.versions.iter().rev().find(|(version, record)| {
+        waits(segment, **version, Some(archive), rule) && uploader(sites, segment.id, record, false, rule).is_some()
+    });
+    newest.map(|(version, _)| *version)
 }
 
 /// Returns whether a version awaits upload to global storage.
@@ -295,6 +314,19 @@ mod tests {
         let nowhere = Rule { tier: None, ..rule() };
         let elsewhere = archive(None, Some(Object { tier: TierId(Uuid::nil()), ..object() }));
         assert!(!waits(&segment, Version(2), Some(&elsewhere), &nowhere), "no current storage is known");
+    }
+
+    #[test]
+    fn new_storage_receives_the_newest_version_first() {
+        let segment = segment(1, 3, &[1]);
+        let former = Object { tier: TierId(Uuid::nil()), ..object() };
+        let planned = |objects: [Object; 3]| {
+            let archive = Archive { objects: (1..).map(Version).zip(objects).collect(), ..Archive::default() };
+            let plan = plan(&[site(1, true)], [(&segment, Some(&archive))], &Rule { me: Some(NodeId(1)), ..rule() });
+            plan.steps.iter().map(|step| step.version.0).collect::<Vec<_>>()
+        };
+        assert_eq!(planned([former; 3]), [3]);
+        assert_eq!(planned([former, former, object()]), [1, 2]);
     }
 
     #[test]
