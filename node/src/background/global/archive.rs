@@ -84,8 +84,8 @@ fn begin(core: &Arc<Core>, step: Step, permit: tokio::sync::OwnedSemaphorePermit
 fn is_recorded(core: &Core, step: &Step) -> bool {
     let state = core.now().state;
     let is_sequential = step.size > BLOCK_BYTES as u64 || policy_of(core, step.segment) == Policy::Background;
-    let was_recorded =
-        state.upload_of(step.segment).is_some() || (is_sequential && state.uploads.contains_key(&step.segment));
+    let was_recorded = matches!(state.upload_of(step.segment), Some(Upload::Running { .. }))
+        || (is_sequential && state.uploads.contains_key(&step.segment));
     core.cluster.links.level() >= Level::PATCHES
         && (was_recorded || core.transfers.is_large(step.size) || core.global.needs_record(step.segment))
 }
