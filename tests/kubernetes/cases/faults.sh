@@ -151,7 +151,7 @@ token_days() {
 case_only_the_kubelet_dies() {
     local uid kubelet
     use_chart
-    start_app app 2 'every: never'
+    spec='shareProcessNamespace: true' start_app app 2 'every: never'
     write_note app unsaved
     uid=$(uid_of app-0)
     quietly exceeds 1 token_days 2

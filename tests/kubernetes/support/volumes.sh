@@ -33,8 +33,8 @@ await_save() {
     await "$1 is saved" exceeds $((head + 1)) segment "$name" .head
 }
 
-# app NAME CLAIM: a StatefulSet whose pod, NAME-0, appends to a log in /data if it can. The variables `security`, `mount`
-# and `source` add fields to its security context, its volume mount and its volume.
+# app NAME CLAIM: a StatefulSet whose pod, NAME-0, appends to a log in /data if it can. The variables `spec`,
+# `security`, `mount` and `source` add fields to the pod, its security context, its volume mount and its volume.
 app() {
     apply <<END
 apiVersion: apps/v1
@@ -46,6 +46,7 @@ spec:
     metadata: {labels: {test: $1}}
     spec:
       securityContext: {runAsNonRoot: true, runAsUser: 1000, seccompProfile: {type: RuntimeDefault}, ${security:-}}
+      ${spec:-}
       containers:
         - name: app
           image: lab.invalid/postgres:1

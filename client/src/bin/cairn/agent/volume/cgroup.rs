@@ -11,6 +11,8 @@ const KUBELET_DEPTH_MAX: usize = 5;
 const NESTING_MAX: usize = 32;
 /// Greatest depth of a pod's cgroup within the kubelet's. The level between is its class of service.
 const POD_DEPTH_MAX: usize = 2;
+/// The program that holds a pod's namespaces.
+const SANDBOX_PROGRAM: &str = "pause";
 
 /// The part of the freezer's hierarchy that holds this host's pods.
 #[derive(Clone, Debug)]
@@ -100,11 +102,15 @@ impl Cgroup {
         let _ = write(&self.path.join(control), value);
     }
 
-    /// Sends SIGTERM to the first process of each container.
+    /// Sends SIGTERM to the processes that the runtime has started. It spares the sandbox, whose end would kill all
+    /// containers that share its process namespace.
     pub(super) fn terminate(&self) {
-        for pid in self.processes() {
+        let processes = self.processes();
+        for &pid in &processes {
             let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
-            if status.lines().any(|line| line.starts_with("NSpid:") && line.ends_with("\t1")) {
+            let field = |key| status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
+            let parent = field("PPid:").and_then(|parent| Pid::from_raw(parent.parse().ok()?));
+            if parent.is_some_and(|parent| !processes.contains(&parent)) && field("Name:") != Some(SANDBOX_PROGRAM) {
                 // The process may have exited.
                 let _ = kill_process(pid, Signal::TERM);
             }

@@ -81,13 +81,11 @@ impl Pods {
         Ok(self.cgroups()?.iter().all(|cgroup| cgroup.processes().is_empty()))
     }
 
-    /// Evicts a pod, and asks it to shut down in place of the kubelet.
-    pub(crate) fn terminate(&self, pod: &Pod) -> io::Result<()> {
-        self.dir.evict(pod)?;
+    /// Asks a pod to shut down, in place of the kubelet.
+    pub(crate) fn terminate(&self, pod: &Pod) {
         if let Some(cgroup) = self.cgroups.of_pod(&pod.uid) {
             cgroup.terminate();
         }
-        Ok(())
     }
 
     /// Kills the pods, keeps them from ever restarting, and has the plugin delete them. A failed step skips no other.

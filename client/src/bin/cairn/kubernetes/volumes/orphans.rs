@@ -4,7 +4,7 @@
 //! would keep their volumes for ever. The driver therefore signals the pods and has their volumes leave, which ends
 //! with a fence and a save. Only then does it complete the deletion, because a drain waits for nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
@@ -39,9 +39,10 @@ async fn pass(volumes: &Volumes, host: &str) -> Result<(), Box<dyn Error>> {
     }
     // Each pod, and whether all its volumes have left.
     let mut known = BTreeMap::new();
+    let mut signalled = BTreeSet::new();
     for dir in &staged {
         let pods: Vec<_> = dir.pods()?.iter().map(reference).collect();
-        let has_left = are_deleted(api, &pods).await? && dismiss(volumes, dir, host).await?;
+        let has_left = are_deleted(api, &pods).await? && dismiss(volumes, dir, host, &mut signalled).await?;
         for pod in pods {
             *known.entry(pod).or_insert(true) &= has_left;
         }
@@ -63,10 +64,20 @@ async fn are_deleted(api: &Api, pods: &[ObjectRef]) -> Result<bool, api::Error> 
 }
 
 /// Stops a volume's pods and has it leave. Returns whether it has left.
-async fn dismiss(volumes: &Volumes, dir: &VolumeDir, host: &str) -> Result<bool, Box<dyn Error>> {
+async fn dismiss(
+    volumes: &Volumes,
+    dir: &VolumeDir,
+    host: &str,
+    signalled: &mut BTreeSet<String>,
+) -> Result<bool, Box<dyn Error>> {
     let kube = &volumes.shared.kube;
     for pod in dir.pods()?.iter().filter(|pod| !pod.is_evicted) {
-        Pods::of(dir.clone())?.terminate(pod)?;
+        let pods = Pods::of(dir.clone())?;
+        dir.evict(pod)?;
+        // A pod may have several volumes, and many programs abort at a second signal.
+        if signalled.insert(pod.uid.clone()) {
+            pods.terminate(pod);
+        }
         let text = format!(
             "the kubelet of {host} is dead, so Cairn stops the deleted pod {} and moves its volume; repair the \
              kubelet, and keep the host running until the pod is gone",
