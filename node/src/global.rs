@@ -28,6 +28,7 @@ use cairn_store::time::LogTime;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cluster::Cluster;
+use crate::cluster::planning::is_refilling;
 use crate::env::{Env, ObjectError, Objects};
 use crate::raft::rpc::GlobalReport;
 use crate::storage::{RENEW_BEFORE, Storage};
@@ -409,19 +410,12 @@ impl GlobalStorage {
         }
         match state.upload_of(segment) {
             None => false,
-            Some(Upload::Resting { .. }) => policy == Policy::Background && !self.is_refilling(state, segment),
+            Some(Upload::Resting { .. }) => policy == Policy::Background && !is_refilling(state, segment),
             Some(Upload::Running { node, version, .. }) if node == self.cluster.me() => {
                 self.lock().busy.contains(&(segment, version))
             }
             Some(Upload::Running { .. }) => false,
         }
-    }
-
-    /// Returns whether new storage still lacks some of a segment's archived versions.
-    fn is_refilling(&self, state: &State, segment: SegmentId) -> bool {
-        let tier = state.tier();
-        let mut objects = state.archive(segment).into_iter().flat_map(|archive| archive.objects.values());
-        objects.any(|object| object.cluster == self.cluster.id() && Some(object.tier) != tier)
     }
 
     /// Returns whether another member would take over this node's recorded upload. A holder yields only to a holder.

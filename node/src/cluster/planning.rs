@@ -144,3 +144,12 @@ pub fn backlog(state: &State, rule: &archive::Rule) -> archive::Plan {
         .collect();
     archive::plan(&sites, state.segments.values().map(|segment| (segment.as_ref(), state.archive(segment.id))), rule)
 }
+
+/// Returns whether new global storage lacks one of a segment's archived versions that a live holder can supply.
+pub(crate) fn is_refilling(state: &State, segment: SegmentId) -> bool {
+    let tier = state.tier();
+    let objects = state.archive(segment).into_iter().flat_map(|archive| &archive.objects);
+    let former = objects.filter(|(_, object)| Some(object.cluster) == state.cluster && Some(object.tier) != tier);
+    let mut records = former.filter_map(|(version, _)| state.version(segment, *version));
+    records.any(|record| record.durable().any(|copy| state.is_up(copy.node)))
+}
