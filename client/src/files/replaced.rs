@@ -26,10 +26,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{fstatvfs, syncfs};
 
+use crate::files::sibling::{sibling, sibling_with_room};
 use crate::files::temporary::discard;
 use crate::files::tree::check_unmounted;
 use crate::files::tree::walk::walk;
-use crate::files::{folder_of, rename_new, sibling, sqlite};
+use crate::files::{folder_of, rename_new, sqlite};
 use crate::protocol::fault::FileFault;
 
 pub use crate::files::{sync_folder_of, taken};
@@ -273,5 +274,5 @@ fn protection(copy: &Path) -> PathBuf {
 /// Returns the name of a copy. The first copy has no number.
 fn named(path: &Path, number: u32) -> PathBuf {
     let suffix = if number > 1 { format!("{REPLACED}-{number}") } else { REPLACED.into() };
-    sibling(path, "", &suffix)
+    sibling_with_room(path, "", &suffix, sqlite::JOURNAL.len())
 }

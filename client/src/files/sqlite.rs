@@ -37,7 +37,7 @@ pub const RESERVED_BYTE: u32 = PENDING_BYTE + 1;
 pub const SHARED_BYTES: Range<u32> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 /// File name suffixes of a database's sidecars: the rollback journal, the write-ahead log and the log's index.
 pub(crate) const SIDECARS: [&str; 3] = [JOURNAL, LOG, INDEX];
-const JOURNAL: &str = "-journal";
+pub(super) const JOURNAL: &str = "-journal";
 const LOG: &str = "-wal";
 /// Suffix of the index of a write-ahead log, which SQLite can always rebuild.
 pub(crate) const INDEX: &str = "-shm";

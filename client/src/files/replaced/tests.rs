@@ -112,6 +112,14 @@ fn longest_names_that_differ_only_at_their_ends_get_separate_copies() {
 }
 
 #[test]
+fn database_with_a_long_name_keeps_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("d".repeat(245));
+    unfinished(&path, 7);
+    assert_eq!(rows(&put_aside(&path).unwrap().unwrap()), 7);
+}
+
+#[test]
 fn a_database_moves_with_its_unfinished_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
