@@ -5,10 +5,12 @@
 It starts three nodes and two ranks on this machine, in a temporary directory. Each rank saves its own random tensors,
 which change completely before each save, or only in 1 % of their bytes. A time is that of the slower rank. Torch syncs
 one copy, and Cairn two. A resume includes the claim, and finds the helper process running and the page cache filled.
-Cairn's asynchronous save reuses the memory of its previous copy, so the first one has a row of its own.
+Cairn's asynchronous save reuses the memory of its previous copy, so the first one has a row of its own. In
+that row, both writers start without freed memory, as in a new job.
 """
 
 import argparse
+import ctypes
 import json
 import os
 import re
@@ -73,7 +75,7 @@ class Rank:
         self.resume("resume after that", self.rank)
 
         self.checkpoint = self.claim(self.rank)
-        self.async_save("asynchronous, first")
+        self.async_save("asynchronous, first", is_first=True)
         self.async_save("asynchronous, later")
 
         self.resume("resume, same nodes", self.rank)
@@ -100,11 +102,15 @@ class Rank:
         with self.timed(row, "Cairn", DISK_SETTLE_SECONDS):
             self.checkpoint.save(self.state)
 
-    def async_save(self, row: str) -> None:
+    def async_save(self, row: str, *, is_first: bool = False) -> None:
         self.change()
+        if is_first:
+            release_freed_memory()
         with self.timed(row, "torch"):
             saving = dcp.async_save(self.state, storage_writer=self.local_writer(), process_group=self.background)
         saving.result()
+        if is_first:
+            release_freed_memory()
         with self.timed(row, "Cairn"):
             saving = self.checkpoint.async_save(self.state)
         saving.result()
@@ -133,6 +139,11 @@ class Rank:
         elapsed = torch.tensor(time.perf_counter() - start)
         dist.all_reduce(elapsed, dist.ReduceOp.MAX)
         self.times[row][writer].append(elapsed.item() * 1000)
+
+
+def release_freed_memory() -> None:
+    """Makes glibc return its unused pages. A copy into those would take no page faults."""
+    ctypes.CDLL(None).malloc_trim(0)
 
 
 def sent_bytes(node: dict[str, Any]) -> float:
