@@ -74,3 +74,27 @@ case_wrong_upgrade_stops_at_one_host() {
     quietly helm rollback cairn --namespace $SYSTEM
     await_chart
 }
+
+# The other cases use a stand-in with BusyBox. This one installs the image that users build.
+case_image_of_the_dockerfile() {
+    local IMAGE=lab.invalid/cairn:debian via=1 uid
+    lab reset
+    lab up
+    discard_installation
+    quietly "$here/images/from-dockerfile" "$programs" "$state/image.tar" $IMAGE
+    lab load-image "$state/image.tar"
+    install_chart
+    await_chart
+    quietly in_driver 1 dpkg --status cairn
+    new_namespace app
+    start_app cuts 2 'every: 1s'
+    start_app sync 2 'sync: "true"'
+    write_note cuts saved
+    await_save cuts
+    quietly in_app sync 'echo synced > /data/note && sync /data/note'
+    uid=$(uid_of sync-0)
+    lab kill-node 2
+    await "the pod is replaced" is_replaced sync-0 "$uid"
+    expect_note sync synced
+    expect_note cuts saved
+}

@@ -53,7 +53,7 @@ finish_image() {
     rm -r "$image" "$image.tar"
 }
 
-# Stands in for deploy/container/Dockerfile, whose base cannot be pulled. The second name is the target of upgrades,
+# Stands in for deploy/container/Dockerfile, which takes minutes to build. The second name is the target of upgrades,
 # and the third is the one in deploy/kubernetes.
 cairn_image() {
     begin_image cairn 10001
