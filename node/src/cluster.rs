@@ -33,6 +33,7 @@ use std::time::Duration;
 use cairn_store::id::{ClusterId, NodeId, SegmentId};
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::node::Profile;
+use cairn_store::plan::replies::Shares;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use openraft::async_runtime::WatchReceiver;
@@ -77,6 +78,8 @@ pub struct Cluster {
     pub(crate) audit_repeats: Repeats,
     /// Lock that the leader holds while it appends a command that changes or lists the members.
     members: Mutex<()>,
+    /// The callers' shares of the table of replies.
+    reply_shares: std::sync::Mutex<Shares>,
     /// The rounds of linearizable reads.
     reads: reads::Reads,
     /// The time of the last message from a leader.
@@ -109,6 +112,7 @@ impl Cluster {
             log_repeats: Repeats::default(),
             audit_repeats: Repeats::default(),
             members: Mutex::default(),
+            reply_shares: std::sync::Mutex::default(),
             reads: reads::Reads::default(),
             leader_heard: std::sync::Mutex::default(),
         }

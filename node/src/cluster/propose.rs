@@ -5,6 +5,7 @@
 //! state machine makes harmless (R6).
 
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -93,6 +94,16 @@ impl Cluster {
             .hint("remove segments or versions, or raise limits.metadata on all nodes"))
     }
 
+    /// Refuses a caller whose replies would leave no room for those of the others.
+    fn check_share(&self, command: &Command) -> Result<(), Error> {
+        let mut shares = self.reply_shares.lock().unwrap_or_else(PoisonError::into_inner);
+        if shares.admit(&self.view.borrow().state, command) {
+            return Ok(());
+        }
+        Err(Error::unavailable("this key has used up its share of the cluster's table of replies")
+            .hint("send fewer requests: replies are kept for as long as their clients wait"))
+    }
+
     /// Finds the leader and retries the command until it gets a reply.
     async fn decide(&self, command: Command, deadline: Duration) -> Result<Decided, Error> {
         let size = bincode_options().serialized_size(&command).unwrap_or(u64::MAX);
@@ -109,6 +120,7 @@ impl Cluster {
             return Err(Error::new(Code::Invalid, message).hint("use fewer or shorter labels"));
         }
         self.check_metadata(&command)?;
+        self.check_share(&command)?;
         let known = self.links.level();
         let command = match command {
             // A cluster without keys checks no rights.

@@ -8,7 +8,7 @@ mod copy;
 mod member;
 mod owner;
 mod pin;
-mod request;
+pub(crate) mod request;
 mod restore;
 mod rollback;
 mod steer;

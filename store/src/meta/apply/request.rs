@@ -6,7 +6,7 @@ use crate::meta::command::{AccessCommand, Command, Outcome, Rejection, Reply, Re
 use crate::meta::state::{Answer, KEYS_MAX, Phase, REQUEST_WINDOW_MAX, REQUESTS_MAX, REQUESTS_RESERVED, State};
 
 /// Returns the request of a client's command, or `None` for a worker's command, which is idempotent anyway.
-pub(super) fn of(command: &Command) -> Option<Request> {
+pub(crate) fn of(command: &Command) -> Option<Request> {
     match command {
         Command::Register { request, .. }
         | Command::Commit { request, .. }
@@ -67,7 +67,7 @@ pub(super) fn of(command: &Command) -> Option<Request> {
 }
 
 /// Returns the size of the request table at which this command is rejected (R6).
-pub(super) fn room_for(command: &Command) -> usize {
+pub(crate) fn room_for(command: &Command) -> usize {
     match command {
         Command::Claim { .. } | Command::Lease { .. } | Command::Renew { .. } | Command::Release { .. } => {
             REQUESTS_MAX
