@@ -44,7 +44,7 @@ const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of upload attempts that are remembered.
 const ATTEMPTS_MAX: usize = 1024;
 /// Maximum number of steps in an archive plan.
-const STEPS_MAX: usize = 256;
+const STEPS_MAX: usize = 1024;
 /// Time-out of one request to the object store, including its internal retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -13,7 +13,7 @@ use cairn_store::archive::{Policy, UPLOAD_TTL, Upload};
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::id::SegmentId;
 use cairn_store::level::Level;
-use cairn_store::meta::Command;
+use cairn_store::meta::{Command, State};
 use cairn_store::plan::archive::Step;
 use cairn_store::segment::Version;
 
@@ -23,45 +23,68 @@ use crate::global::GlobalError;
 use crate::support::jobs::Meter;
 use crate::transfer::archive::archive;
 
-/// After planning, the loop sleeps this many times as long as the planning took.
-const PLAN_DELAY_FACTOR: u32 = 20;
-/// Upper bound of that sleep, because other work may already have delayed a version.
-const PLAN_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The rest after a scan of all segments, as a multiple of the time that the scan took.
+const REST_FACTOR: u32 = 20;
+/// Upper bound of that rest, because other work may already have delayed a version.
+const REST_MAX: Duration = Duration::from_secs(5);
+/// Interval between scans while the state does not change. These scans retry failed uploads.
+const RESCAN_EVERY: Duration = Duration::from_secs(5);
 
 /// Plans and starts background uploads until the node stops.
 pub async fn archive_all(core: Arc<Core>) {
     if core.global.objects().is_none() {
         return;
     }
-    let mut planned = None;
+    let mut scanned = None;
     while !core.stop.is_set() {
-        let view = core.now();
-        // Plan again when the state has changed, and periodically to retry failed uploads.
-        let since = core.env.clock.now();
-        let due = planned.is_none_or(|(revision, again)| revision != view.state.revision || since >= again);
-        if due && core.global.reached().is_ok() && !view.state.is_recovering() {
-            let (state, rule) = (view.state.clone(), core.global.archive_rule(&view.state, true));
-            let Ok(plan) = core.env.blocking(move || backlog(&state, &rule)).await else { return };
-            let took = core.env.clock.now().saturating_sub(since);
-            let mut recorded = BTreeSet::new();
-            // A record outlives a failed upload, so it holds back only the segment's other versions.
-            let is_free = |step: &&Step| {
-                core.global.uploaded_elsewhere(&view.state, step.segment).is_none_or(|other| other == step.version)
-            };
-            let steps = plan.steps.iter().filter(is_free);
-            for step in steps.filter(|step| !is_recorded(&core, step) || recorded.insert(step.segment)) {
-                let Ok(permit) = core.global.background_uploads.clone().try_acquire_owned() else { break };
-                begin(&core, *step, permit);
-            }
-            planned = Some((view.state.revision, core.env.clock.now() + REPLAN_EVERY));
-            core.env.clock.sleep((took * PLAN_DELAY_FACTOR).min(PLAN_DELAY_MAX)).await;
+        let state = core.now().state;
+        let revision = state.revision;
+        let begun = core.env.clock.now();
+        let is_due = scanned.is_none_or(|(last, again)| last != revision || begun >= again);
+        if is_due && let Some(steps) = plan_and_start(&core, state).await {
+            let now = core.env.clock.now();
+            scanned = Some((revision, now + RESCAN_EVERY));
+            let rest = (now.saturating_sub(begun) * REST_FACTOR).min(REST_MAX);
+            core.env.timeout(rest, continue_with(&core, steps)).await;
         }
         core.env.timeout(core.limits.work, core.global.ended.notified()).await;
     }
 }
 
-/// Interval between plans while the state does not change.
-const REPLAN_EVERY: Duration = Duration::from_secs(5);
+/// Starts further uploads as others end. It plans again for the newest state, but only for the segments of `steps`,
+/// so the rate of uploads does not depend on the cost of a scan.
+async fn continue_with(core: &Arc<Core>, mut steps: Vec<Step>) -> Infallible {
+    while !steps.is_empty() {
+        // Leave `ended` to the caller, whose next scan may find other work for this permit.
+        drop(core.global.background_uploads.acquire().await);
+        let mut state = core.now().state;
+        let current = |step: &Step| Some((step.segment, state.segments.get(&step.segment)?.clone()));
+        state.segments = steps.iter().filter_map(current).collect();
+        steps = plan_and_start(core, state).await.unwrap_or_default();
+    }
+    std::future::pending().await
+}
+
+/// Starts this node's uploads of the segments in `state`, and returns the steps for which no permit was left. Returns
+/// `None` if the node cannot upload now.
+async fn plan_and_start(core: &Arc<Core>, state: State) -> Option<Vec<Step>> {
+    if core.global.reached().is_err() || state.is_recovering() {
+        return None;
+    }
+    let rule = core.global.archive_rule(&state, true);
+    let (plan, state) = core.env.blocking(move || (backlog(&state, &rule), state)).await.ok()?;
+    let mut steps = plan.steps;
+    // A record outlives a failed upload, so it holds back only the segment's other versions.
+    steps.retain(|step| core.global.uploaded_elsewhere(&state, step.segment).is_none_or(|it| it == step.version));
+    let mut steps = steps.into_iter();
+    let mut recorded = BTreeSet::new();
+    while let Ok(permit) = core.global.background_uploads.clone().try_acquire_owned()
+        && let Some(step) = steps.find(|step| !is_recorded(core, step) || recorded.insert(step.segment))
+    {
+        begin(core, step, permit);
+    }
+    Some(steps.collect())
+}
 
 fn begin(core: &Arc<Core>, step: Step, permit: tokio::sync::OwnedSemaphorePermit) {
     let Some(begun) = core.global.begin(step.segment, step.version) else { return };
@@ -74,7 +97,7 @@ fn begin(core: &Arc<Core>, step: Step, permit: tokio::sync::OwnedSemaphorePermit
             core.metrics.archive_failures.inc();
             tracing::warn!(segment = %step.segment, version = %step.version, %error, "failed to archive a version in global storage");
         }
-        drop((permit, begun));
+        drop((begun, permit));
         core.global.ended.notify_one();
     });
 }
