@@ -18,6 +18,7 @@ use cairn_store::plan::collect::{Found, collectable};
 use cairn_store::segment::{CopyState, Standing};
 use cairn_store::time::LogTime;
 use futures::TryStreamExt;
+use futures::future::join_all;
 
 use crate::core::Core;
 use crate::env::Objects;
@@ -26,8 +27,8 @@ use crate::global::{GlobalError, StoredParts, call, is_missing, is_there};
 
 /// Maximum number of unexpired orphaned objects that are remembered. Others count as new in the next pass.
 const SEEN_MAX: usize = 1 << 20;
-/// Number of failed deletions between two checks that the store is still reachable.
-const FAILURES_PER_CHECK: u64 = 16;
+/// Number of objects that are deleted concurrently. Each takes three round trips, and all nodes may be adding objects.
+const BATCH_OBJECTS: usize = 16;
 /// Maximum number of manifests of unknown commits that one pass logs.
 const LOGGED_MAX: usize = 1000;
 /// Maximum delay of the first pass, so that a node that restarts often still sweeps.
@@ -80,7 +81,7 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         return Ok(());
     }
     seen.retain(|stem, _| there.contains_key(stem));
-    let mut failed: u64 = 0;
+    let mut batch = Vec::new();
     for stem in there.into_keys() {
         let state = core.now().state;
         if state.is_recovering() || core.stop.is_set() {
@@ -100,18 +101,13 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
         if collectable(found, cluster, state.time) {
             tracing::info!(key = %stem.key(Part::Bytes), ?standing, "deleting an object from global storage");
             crash_point!("sweep.decided");
-            if let Err(error) = remove(core, objects, &stem).await {
-                // Failed deletions do not block the others, but an unreachable store ends the pass.
-                tracing::warn!(key = %stem.key(Part::Bytes), %error, "failed to delete an object from global storage");
-                failed += 1;
-                if failed.is_multiple_of(FAILURES_PER_CHECK) && !is_there(&core.global, objects, tier).await {
-                    return Err(error);
-                }
-                continue;
-            }
-            seen.remove(&stem);
+            batch.push(stem);
+        }
+        if batch.len() == BATCH_OBJECTS {
+            remove_all(core, objects, tier, &std::mem::take(&mut batch)).await?;
         }
     }
+    remove_all(core, objects, tier, &batch).await?;
     let mut tried = objects.list(&probes(cluster));
     while let Some(one) = call(&core.env, async { tried.try_next().await }).await? {
         call(&core.env, objects.delete(&one.key)).await?;
@@ -176,6 +172,22 @@ async fn is_unknown_commit(
             tracing::warn!(key = %stem.key(Part::Manifest), %error, "failed to read a manifest; keeping its object");
             Err(error)
         }
+    }
+}
+
+/// Deletes objects concurrently. A failed deletion does not block the others, but an unreachable store is an error.
+async fn remove_all(core: &Core, objects: &dyn Objects, tier: TierId, stems: &[Stem]) -> Result<(), GlobalError> {
+    let results = join_all(stems.iter().map(|stem| remove(core, objects, stem))).await;
+    let mut failure = None;
+    for (stem, result) in stems.iter().zip(results) {
+        if let Err(error) = result {
+            tracing::warn!(key = %stem.key(Part::Bytes), %error, "failed to delete an object from global storage");
+            failure = Some(error);
+        }
+    }
+    match failure {
+        Some(error) if !is_there(&core.global, objects, tier).await => Err(error),
+        _ => Ok(()),
     }
 }
 
