@@ -2,6 +2,7 @@
 //!
 //! - [`mark`]: identifies the global storage at the configured address;
 //! - [`upload`]: uploads a local copy; `retries`: decides when a failed upload is repeated;
+//! - `schedule`: the background uploads that have to wait;
 //! - [`salvage`]: reads what a former cluster left in global storage.
 //!
 //! The order of writes is bytes, block table, manifest, and only then the entry in the Raft log. Only requests that
@@ -10,6 +11,7 @@
 pub mod mark;
 mod retries;
 pub mod salvage;
+mod schedule;
 pub mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,18 +19,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::protocol::api::{Code, Error};
+use cairn_store::archive::ObjectReceipt;
 use cairn_store::archive::key::{Part, Stem};
-use cairn_store::archive::{ObjectReceipt, Policy, Upload};
 use cairn_store::id::{CopyId, NodeId, SegmentId, TierId};
 use cairn_store::meta::{Command, Finding, Rejection, State};
 use cairn_store::node::Role;
-use cairn_store::plan::archive::Rule;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cluster::Cluster;
-use crate::cluster::planning::is_refilling;
 use crate::env::{Env, ObjectError, Objects};
 use crate::raft::rpc::GlobalReport;
 use crate::storage::{RENEW_BEFORE, Storage};
@@ -43,8 +43,6 @@ const TRANSFERS_MAX: usize = 4;
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of upload attempts that are remembered.
 const ATTEMPTS_MAX: usize = 1024;
-/// Maximum number of steps in an archive plan.
-const STEPS_MAX: usize = 1024;
 /// Time-out of one request to the object store, including its internal retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -252,13 +250,6 @@ impl GlobalStorage {
         }
     }
 
-    /// Returns the versions that are being uploaded or are backing off after a failure.
-    pub fn busy(&self, now: Duration) -> BTreeSet<(SegmentId, Version)> {
-        let mut inner = self.lock();
-        inner.retries.expire(now);
-        inner.busy.iter().copied().chain(inner.retries.delayed()).collect()
-    }
-
     /// Marks a version as being uploaded. `None` if it already is.
     pub fn begin(self: &Arc<Self>, segment: SegmentId, version: Version) -> Option<RunningUpload> {
         let new = self.lock().busy.insert((segment, version));
@@ -383,57 +374,6 @@ impl GlobalStorage {
     pub fn status(&self) -> GlobalReport {
         let failure = self.last_failure().or_else(|| self.sweep_problem());
         GlobalReport { address: self.objects().map(|objects| objects.address()), failure }
-    }
-
-    /// Returns the parameters of an archive plan. With `mine`, the plan covers this node's own uploads.
-    pub fn archive_rule(&self, state: &State, mine: bool) -> Rule {
-        Rule {
-            cluster: self.cluster.id(),
-            tier: state.tier(),
-            policy: self.limits.archive,
-            me: Some(self.cluster.me()).filter(|_| mine),
-            most: STEPS_MAX,
-            busy: if mine { self.busy(self.env.clock.now()) } else { Default::default() },
-            paused: state.uploads.keys().copied().filter(|segment| mine && self.is_paused(state, *segment)).collect(),
-            down: state.members.keys().copied().filter(|node| !state.is_up(*node)).collect(),
-            uploads: state.uploads.clone(),
-            time: state.time,
-        }
-    }
-
-    /// Returns whether a segment's next background upload waits: for one on this node, for a rest, or after failures.
-    fn is_paused(&self, state: &State, segment: SegmentId) -> bool {
-        let policy = state.archive(segment).and_then(|archive| archive.policy).unwrap_or(self.limits.archive);
-        let has_given_up = self.lock().retries.has_given_up(segment, self.env.clock.now());
-        if has_given_up && self.has_successor(state, segment) {
-            return true;
-        }
-        match state.upload_of(segment) {
-            None => false,
-            Some(Upload::Resting { .. }) => policy == Policy::Background && !is_refilling(state, segment),
-            Some(Upload::Running { node, version, .. }) if node == self.cluster.me() => {
-                self.lock().busy.contains(&(segment, version))
-            }
-            Some(Upload::Running { .. }) => false,
-        }
-    }
-
-    /// Returns whether another member would take over this node's recorded upload. A holder yields only to a holder.
-    fn has_successor(&self, state: &State, segment: SegmentId) -> bool {
-        let Some(Upload::Running { version, .. }) = state.uploads.get(&segment) else { return false };
-        let Some(record) = state.version(segment, *version) else { return false };
-        let holds = |node| record.durable().any(|copy| copy.node == node);
-        let me = self.cluster.me();
-        let mut others = state.tiers.keys().copied().filter(|node| *node != me && state.stays(*node));
-        others.any(|node| self.is_writable_by(state, node) && (holds(node) || !holds(me)))
-    }
-
-    /// Returns the version of a segment that another member has recorded as its upload, and may still be uploading.
-    pub(crate) fn uploaded_elsewhere(&self, state: &State, segment: SegmentId) -> Option<Version> {
-        let Upload::Running { node, version, .. } = state.upload_of(segment)? else { return None };
-        let is_able = node != self.cluster.me() && state.is_up(node) && self.is_writable_by(state, node);
-        // A record that was applied after the end of the upload stays until it expires.
-        (is_able && !state.is_archived(segment, version)).then_some(version)
     }
 
     /// Reports a corrupt or missing object to the cluster. Gives up after the idle time-out.
