@@ -75,6 +75,11 @@ impl Retries {
         self.delayed.keys().copied()
     }
 
+    /// Returns the versions that are backing off after repeated failures of their segment.
+    pub(super) fn failing(&self) -> impl Iterator<Item = (SegmentId, Version)> {
+        self.delayed().filter(|(id, _)| self.segments.get(id).is_some_and(|it| it.count >= FAILURES_TO_RECORD))
+    }
+
     pub(super) fn needs_record(&self, segment: SegmentId) -> bool {
         self.segments.get(&segment).is_some_and(|it| it.was_overtaken || it.count >= FAILURES_TO_RECORD)
     }
@@ -100,6 +105,7 @@ mod tests {
             // Frequent saves fail many times during one brief fault.
             (1..10).for_each(|version| retries.record((SEGMENT, Version(version)), true, false, now));
             assert_eq!(retries.needs_record(SEGMENT), round >= FAILURES_TO_RECORD);
+            assert_eq!(retries.failing().next().is_some(), round >= FAILURES_TO_RECORD);
             assert_eq!(retries.has_given_up(SEGMENT, now + UPLOAD_TTL), round == FAILURES_TO_GIVE_UP);
         }
         let later = BACKOFF * FAILURES_TO_GIVE_UP + UPLOAD_PAUSE;

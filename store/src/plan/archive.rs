@@ -43,6 +43,8 @@ pub struct Rule {
     pub most: usize,
     /// Versions that this node is already uploading, or whose upload failed recently.
     pub busy: BTreeSet<(SegmentId, Version)>,
+    /// Busy versions whose upload keeps failing.
+    pub failing: BTreeSet<(SegmentId, Version)>,
     /// Segments whose next upload has to wait.
     pub paused: BTreeSet<SegmentId>,
     /// The members that are down, with or without global storage.
@@ -127,7 +129,9 @@ fn first_in_new_storage(
         return None;
     }
     let newest = segment.versions.iter().rev().find(|(version, record)| {
-        waits(segment, **version, Some(archive), rule) && uploader(sites, segment.id, record, false, rule).is_some()
+        waits(segment, **version, Some(archive), rule)
+            && !rule.failing.contains(&(segment.id, **version))
+            && uploader(sites, segment.id, record, false, rule).is_some()
     });
     newest.map(|(version, _)| *version)
 }
@@ -232,6 +236,7 @@ mod tests {
             me: None,
             most: 10,
             busy,
+            failing: BTreeSet::new(),
             paused: BTreeSet::new(),
             down: BTreeSet::new(),
             uploads: OrdMap::new(),
@@ -320,13 +325,14 @@ mod tests {
     fn new_storage_receives_the_newest_version_first() {
         let segment = segment(1, 3, &[1]);
         let former = Object { tier: TierId(Uuid::nil()), ..object() };
-        let planned = |objects: [Object; 3]| {
+        let planned = |objects: [Object; 3], rule: Rule| {
             let archive = Archive { objects: (1..).map(Version).zip(objects).collect(), ..Archive::default() };
-            let plan = plan(&[site(1, true)], [(&segment, Some(&archive))], &Rule { me: Some(NodeId(1)), ..rule() });
+            let plan = plan(&[site(1, true)], [(&segment, Some(&archive))], &Rule { me: Some(NodeId(1)), ..rule });
             plan.steps.iter().map(|step| step.version.0).collect::<Vec<_>>()
         };
-        assert_eq!(planned([former; 3]), [3]);
-        assert_eq!(planned([former, former, object()]), [1, 2]);
+        assert_eq!(planned([former; 3], rule()), [3]);
+        assert_eq!(planned([former; 3], Rule { failing: [(segment.id, Version(3))].into(), ..rule() }), [2]);
+        assert_eq!(planned([former, former, object()], rule()), [1, 2]);
     }
 
     #[test]
