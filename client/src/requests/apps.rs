@@ -24,7 +24,7 @@ impl Client {
             apps.extend(page.apps);
             // Avoid an endless loop if a node keeps returning the same page.
             if is_last || apps.last().map(|app| &app.name) <= request.after.as_ref() {
-                return Ok(Apps { apps, silent_nodes: page.silent_nodes });
+                return Ok(Apps { apps, ..page });
             }
         }
     }

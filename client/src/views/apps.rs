@@ -112,11 +112,17 @@ fn rounded(millis: u64) -> String {
 pub struct Apps<'a> {
     apps: Vec<App<'a>>,
     silent_nodes: &'a [NodeName],
+    #[serde(skip)]
+    needs_upgrade: bool,
 }
 
 impl<'a> Apps<'a> {
     pub fn new(reply: &'a apps::Apps) -> Self {
-        Self { apps: reply.apps.iter().map(App::new).collect(), silent_nodes: &reply.silent_nodes }
+        Self {
+            apps: reply.apps.iter().map(App::new).collect(),
+            silent_nodes: &reply.silent_nodes,
+            needs_upgrade: reply.needs_upgrade,
+        }
     }
 }
 
@@ -128,9 +134,11 @@ impl View for Apps<'_> {
         let mut notes: Vec<String> = alarms.map(|alarm| escaped(&alarm.message)).collect();
         if !self.silent_nodes.is_empty() {
             let nodes = self.silent_nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
-            notes.push(format!(
-                "no report from {nodes}; if `cairn node ls` shows no outage, see `cairn cluster upgrade`"
-            ));
+            let cause = match self.needs_upgrade {
+                true => "the upgrade has not finished; see `cairn cluster upgrade`",
+                false => "down or unreachable; see `cairn node ls`",
+            };
+            notes.push(format!("no report from {nodes}: {cause}"));
         }
         if notes.is_empty() { rows } else { format!("{rows}\n\n{}", notes.join("\n")) }
     }

@@ -74,6 +74,7 @@ pub(super) fn select(core: &Core, assessment: &Assessment, is_listed: impl Fn(&N
     Apps {
         apps: names.into_iter().take(limit).map(app).collect(),
         silent_nodes: silent.map(|member| member.profile.name.clone()).collect(),
+        needs_upgrade: state.level < Level::APPLICATIONS,
     }
 }
 

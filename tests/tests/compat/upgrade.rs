@@ -154,6 +154,8 @@ fn a_cluster_is_upgraded_while_applications_work(release: Release) {
                 // Older members must not get the request for their status.
                 let apps = cluster.cairn(node, ["apps"]).expect(0).json();
                 assert!(apps["silent_nodes"].as_array().unwrap().len() >= 2, "{apps}");
+                let table = cluster.cairn(node, ["apps", "-o", "table"]).expect(0).text();
+                assert!(table.contains("the upgrade has not finished"), "{table}");
             }
         }
         until_all_saved(&savers, &workers);

@@ -32,6 +32,9 @@ pub struct Apps {
     pub apps: Vec<App>,
     /// The executors whose agents are unknown, because they do not reply or an upgrade has not finished.
     pub silent_nodes: Vec<NodeName>,
+    /// Whether an unfinished upgrade keeps nodes from reporting their agents.
+    #[serde(default)]
+    pub needs_upgrade: bool,
 }
 
 /// A name that has an agent, or has had one.

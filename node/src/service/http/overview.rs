@@ -133,7 +133,7 @@ impl Overview {
         let rest = apps::select(&self.service.core, &self.assessment, is_listed, APPS_MAX + 1);
         let has_more = first.len() + rest.apps.len() > APPS_MAX;
         let apps = first.into_iter().cloned().chain(rest.apps).take(APPS_MAX).collect();
-        (Apps { apps, silent_nodes: rest.silent_nodes }, has_more)
+        (Apps { apps, ..rest }, has_more)
     }
 
     /// Returns at most one segment more than the page shows, those that lack copies first.
