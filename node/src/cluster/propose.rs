@@ -94,14 +94,14 @@ impl Cluster {
             .hint("remove segments or versions, or raise limits.metadata on all nodes"))
     }
 
-    /// Refuses a caller whose replies would leave no room for those of the others.
-    fn check_share(&self, command: &Command) -> Result<(), Error> {
+    /// Counts a command towards a caller's share of the table of replies, and fails if that share is used up. A
+    /// proposal does this by itself if its command names the caller.
+    pub(crate) fn charge(&self, who: Who, command: &Command) -> Result<(), Error> {
         let mut shares = self.reply_shares.lock().unwrap_or_else(PoisonError::into_inner);
-        if shares.admit(&self.view.borrow().state, command) {
-            return Ok(());
-        }
-        Err(Error::unavailable("this key has used up its share of the cluster's table of replies")
-            .hint("send fewer requests: replies are kept for as long as their clients wait"))
+        shares.admit(&self.view.borrow().state, who, command).map_err(|refusal| {
+            Error::unavailable(refusal.to_string())
+                .hint("send fewer requests: replies are kept for as long as their clients wait")
+        })
     }
 
     /// Finds the leader and retries the command until it gets a reply.
@@ -120,7 +120,8 @@ impl Cluster {
             return Err(Error::new(Code::Invalid, message).hint("use fewer or shorter labels"));
         }
         self.check_metadata(&command)?;
-        self.check_share(&command)?;
+        let (who, inner) = command.unwrapped();
+        self.charge(who, inner)?;
         let known = self.links.level();
         let command = match command {
             // A cluster without keys checks no rights.

@@ -124,8 +124,12 @@ impl Save {
         // An earlier try may have had a longer time-out. The rejection must be remembered until its commit has
         // expired.
         let request = until(core, self.step("commit"), deadline + WAIT_MAX);
-        let ruled_out = core.cluster.propose(Command::Commit { request, commit: nothing }, deadline).await;
-        match ruled_out {
+        // The command names no caller, because no key has a right to its segment.
+        let command = Command::Commit { request, commit: nothing };
+        if let Err(full) = core.cluster.charge(self.caller.who(), &command) {
+            return unsettled(Error { message: format!("{}; {}", error.message, full.message), ..error });
+        }
+        match core.cluster.propose(command, deadline).await {
             // Rejected as intended, or an earlier try already has a reply.
             Ok(Ok(_) | Err(Rejection::NoSuchSegment | Rejection::RequestMismatch)) => {
                 match core.cluster.read(deadline).await {
