@@ -18,6 +18,7 @@ const STEPS_MAX: usize = 1024;
 impl GlobalStorage {
     /// Returns the parameters of an archive plan. With `mine`, the plan covers this node's own uploads.
     pub fn archive_rule(&self, state: &State, mine: bool) -> Rule {
+        let busy = if mine { self.busy(self.env.clock.now()) } else { Default::default() };
         let failing = self.lock().retries.failing().collect();
         Rule {
             cluster: self.cluster.id(),
@@ -25,7 +26,7 @@ impl GlobalStorage {
             policy: self.limits.archive,
             me: Some(self.cluster.me()).filter(|_| mine),
             most: STEPS_MAX,
-            busy: if mine { self.busy(self.env.clock.now()) } else { Default::default() },
+            busy,
             failing,
             paused: state.uploads.keys().copied().filter(|segment| mine && self.is_paused(state, *segment)).collect(),
             down: state.members.keys().copied().filter(|node| !state.is_up(*node)).collect(),

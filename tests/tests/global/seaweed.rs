@@ -22,7 +22,7 @@ fn versions_are_uploaded_loaded_swept_and_adopted_by_a_new_cluster() {
     }
     assert_eq!(logged(&old, "read back"), 0, "the ETags verify every upload");
     old.cairn("n1", ["rm", "app/removed", "--yes"]).expect(0);
-    // The sweep deletes one object at a time, so the second line shows that the first object is gone.
+    // The second line comes from a later pass, and so shows that the first object is gone.
     until("the sweep has begun", || (logged(&old, "deleting an object") > 0).then_some(()));
     old.cairn("n1", ["rm", "app/empty", "--yes"]).expect(0);
     until("the first object is deleted", || (logged(&old, "deleting an object") > 1).then_some(()));

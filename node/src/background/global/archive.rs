@@ -60,6 +60,7 @@ async fn continue_with(core: &Arc<Core>, mut steps: Vec<Step>) -> Infallible {
         let mut state = core.now().state;
         let current = |step: &Step| Some((step.segment, state.segments.get(&step.segment)?.clone()));
         state.segments = steps.iter().filter_map(current).collect();
+        state.uploads = state.segments.keys().filter_map(|id| Some((*id, *state.uploads.get(id)?))).collect();
         steps = plan_and_start(core, state).await.unwrap_or_default();
     }
     std::future::pending().await
