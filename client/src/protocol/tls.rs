@@ -118,6 +118,12 @@ pub fn is_other_key(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|inner| inner.downcast_ref()), Some(Error::InvalidCertificate(_)))
 }
 
+/// Whether a handshake failed because the node has not received any key of its cluster.
+pub(crate) fn has_no_key(error: &io::Error) -> bool {
+    let refusal = Error::AlertReceived(rustls::AlertDescription::AccessDenied);
+    error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&refusal)
+}
+
 /// Whether the connecting side asked for a member's own key, as only members do.
 pub fn is_between_members<S>(stream: &TlsStream<S>) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_MEMBER)

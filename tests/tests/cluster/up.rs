@@ -124,6 +124,8 @@ fn one_command_sets_up_each_machine_and_starts_it_again() {
     assert!(refused.stderr.contains("loopback") && !h2.data_dir().exists(), "{refused:?}");
     Run::of(h2.command(OWNER, "cairnd up").env(KEY_VARIABLE, "invitation")).expect(2);
     h2.start(&join);
+    let first = h2.run(OWNER, "cairn ls").expect(0);
+    assert!(!first.stderr.contains("TLS handshake"), "{first:?}");
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", h2.node.as_ref().unwrap().id())).unwrap();
     assert!(!arguments.contains("cairn-join:"), "every user can read the token");
     h2.run(OWNER, "cairn save app state --replicas 1").expect(0);

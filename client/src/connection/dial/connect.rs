@@ -183,7 +183,8 @@ pub async fn encrypt(stream: impl Stream + 'static, key: &Key, file: Option<Path
         return Err(KeyError::new(message, hint).into());
     }
     let cause = Cause(&error);
-    let message = format!("the TLS handshake with the key in {origin} failed: {cause} (cairnd 0.1.0 has no TLS)");
+    let reason = if tls::has_no_key(&error) { "the node lacks its cluster's key" } else { "cairnd 0.1.0 has no TLS" };
+    let message = format!("the TLS handshake with the key in {origin} failed: {cause} ({reason})");
     Err(io::Error::new(io::ErrorKind::ConnectionAborted, message))
 }
 

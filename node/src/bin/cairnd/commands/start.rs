@@ -8,6 +8,7 @@ use std::time::Duration;
 use cairn_node::background::member::seek::seek;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::config::Config;
+use cairn_node::core::Core;
 use cairn_node::env::Env;
 use cairn_node::env::catalogue::SledCatalogue;
 use cairn_node::env::real::{SocketNet, SystemClock, SystemRng, TokioSpawn};
@@ -40,6 +41,8 @@ const BLOCKING_SPARE: usize = 64;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks that the data directory still exists.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Longest time by which the lack of the cluster's key delays `ready`. A boot must not wait for other machines.
+const CLUSTER_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Hint for a node that was removed from its cluster.
 const REJOIN_HINT: &str = "to join as a new node, set node.dir to an empty directory and run `cairnd join`";
 
@@ -86,7 +89,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     // The lock is held until exit: two daemons in one directory would corrupt each other's data.
     let (folder, identity) = Folder::open(&config.dir, &config.file)?;
-    let (cluster, id) = (identity.cluster, identity.node);
+    let id = identity.node;
     if is_removed(&config.dir)? {
         return Err(Failure::new(format!("node {id} cannot start: {}", Fault::Removed))
             .exit(CONFLICT)
@@ -123,10 +126,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         started = Node::start(config.settings()?, identity, env, log) => started.map_err(unusable)?,
         _ = signals.next() => return Ok(()),
     };
-    let listen = &config.listen;
-    tracing::info!(node = %config.name, %id, %cluster, rpc = %listen.rpc, data = %listen.data, http = %listen.http, "ready");
-    // Without a service manager that expects notifications, there is no socket to send to.
-    let _ = sd_notify::notify(&[NotifyState::Ready]);
+    tokio::spawn(announce(node.core.clone(), config.clone()));
     seek(&node.core, peers);
     tokio::spawn(cairn_node::service::apps::monitor(node.core.clone()));
     tokio::spawn(publisher.keep(node.core.clone()));
@@ -156,6 +156,23 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     }
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Reports that the node is ready. A node that has just joined admits clients only once it has fetched the cluster's key.
+async fn announce(core: Arc<Core>, config: Config) {
+    let mut keys = core.cluster.links.keys.watch();
+    let admits_clients = async { drop(keys.wait_for(|keys| keys.served() == keys.ring.pin).await) };
+    if core.env.timeout(CLUSTER_KEY_TIMEOUT, admits_clients).await.is_none() {
+        tracing::warn!("clients cannot connect until another member sends the cluster's key");
+    }
+    if core.stop.is_set() {
+        return;
+    }
+    let Config { name, listen, .. } = config;
+    let cluster = core.cluster.id();
+    tracing::info!(node = %name, id = %core.me(), %cluster, rpc = %listen.rpc, data = %listen.data, http = %listen.http, "ready");
+    // Without a service manager that expects notifications, there is no socket to send to.
+    let _ = sd_notify::notify(&[NotifyState::Ready]);
 }
 
 /// Returns the node's sockets. In a closed cluster, the Unix socket is protected before it accepts a connection.
