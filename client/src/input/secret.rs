@@ -4,7 +4,7 @@ use super::text::{bare, decode};
 
 /// Minimum size of the file, in bytes.
 pub const FILE_BYTES_MIN: usize = 32;
-/// Minimum number of bytes other than white space. It is lower, because some of 32 random bytes may be white space.
+/// Minimum number of bytes other than white space and zeros. It is lower, because random bytes include some of those.
 const SIGNIFICANT_BYTES_MIN: usize = 24;
 
 /// Returns the bytes from which a new cluster derives its keys. They must stay those of 0.2.0.
@@ -35,11 +35,11 @@ pub fn is_decorated(file: &[u8]) -> bool {
 /// The end of a sentence about the file.
 pub fn check_strength(file: &[u8]) -> Result<(), String> {
     let count = match decode(file) {
-        Some(text) => bare(&text).split_whitespace().map(str::len).sum(),
-        None => file.iter().filter(|byte| !byte.is_ascii_whitespace()).count(),
+        Some(text) => bare(&text).split(|c: char| c.is_whitespace() || c == '\0').map(str::len).sum(),
+        None => file.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != 0).count(),
     };
     if count < SIGNIFICANT_BYTES_MIN {
-        return Err(format!("has {count} bytes besides white space, but needs {SIGNIFICANT_BYTES_MIN}"));
+        return Err(format!("has {count} bytes besides white space and zeros, but needs {SIGNIFICANT_BYTES_MIN}"));
     }
     Ok(())
 }

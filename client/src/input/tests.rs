@@ -145,7 +145,9 @@ fn pasted_secret_has_the_original_among_its_spellings() {
 
 #[test]
 fn padding_does_not_make_a_secret() {
-    for text in [" ".repeat(40), format!("{:^40}", "word"), format!("\"{:40}\"", ""), "\u{a0}".repeat(40)] {
+    for text in
+        [" ".repeat(40), "\0".repeat(40), format!("{:^40}", "word"), format!("\"{:40}\"", ""), "\u{a0}".repeat(40)]
+    {
         assert!(secret::check_strength(text.as_bytes()).is_err(), "{text:?}");
     }
     assert_eq!(secret::check_strength(&[[0x80; 30].as_slice(), b" \n"].concat()), Ok(()));

@@ -31,6 +31,9 @@ pub const KEY_VARIABLE: &str = "CAIRN_KEY";
 /// Maximum number of endpoints that are written into a key.
 pub const ENDPOINTS_MAX: usize = 8;
 
+/// The end of the comment with which a key file begins.
+pub(crate) const COMMENT_END: &str = "Keep this file secret.";
+
 const KEY_PREFIX: &str = "cairn-key:";
 const TOKEN_PREFIX: &str = "cairn-join:";
 /// Maximum size of a key file, in bytes.
@@ -140,14 +143,13 @@ impl Key {
         format!("{prefix}{}:{encoded}", self.endpoints.join(","))
     }
 
-    /// Finds the key or the token in a text. It may be wrapped, quoted, or part of a command. Lines that start with `#`
-    /// are ignored.
+    /// Finds the key or the token in a text. It may be wrapped, quoted, or part of a command. Comments, which start
+    /// with `#`, are ignored.
     ///
     /// # Errors
     /// The text does not contain exactly one intact key.
     pub fn parse(text: &str) -> Result<Self, InvalidKey> {
-        let lines = input::text::bare(text).lines().map(str::trim).filter(|line| !line.starts_with('#'));
-        let text: String = lines.map(|line| line.trim_end_matches('\\')).collect();
+        let text = without_comments(input::text::bare(text));
         if text.is_empty() {
             return Err(InvalidKey::Empty);
         }
@@ -175,7 +177,7 @@ impl Key {
                 KeyError::new(
                     format!("cannot use the key that was given as a text: {why}"),
                     format!(
-                        "set {KEY_VARIABLE} to the whole output of `cairn key new`, or to a file that contains it"
+                        "set {KEY_VARIABLE} to the whole output of `cairn key new`, not in Base64, or to a file with it"
                     ),
                 )
             });
@@ -199,6 +201,23 @@ impl Key {
 /// Length of the encoded part of a key, in bytes.
 const ENCODED_BYTES: usize = 91;
 
+/// Joins the lines that are no comments. If those have no key, it may follow a comment that has lost its line break, or
+/// root's prompt. A key that was merely commented out stays hidden.
+fn without_comments(text: &str) -> String {
+    let join = |text: &str| -> String {
+        let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+        lines.map(|line| line.trim_end_matches('\\')).collect()
+    };
+    let tails =
+        [COMMENT_END, "# cairnd ", "# cairn-setup "].into_iter().filter_map(|lead| Some(text.split_once(lead)?.1));
+    [text]
+        .into_iter()
+        .chain(tails)
+        .map(join)
+        .find(|joined| after_prefix(joined).is_some())
+        .unwrap_or_else(|| join(text))
+}
+
 /// Returns the text after the first prefix of a key or a token.
 fn after_prefix(text: &str) -> Option<&str> {
     let rests = [KEY_PREFIX, TOKEN_PREFIX].into_iter().filter_map(|prefix| Some(text.split_once(prefix)?.1));
@@ -212,8 +231,13 @@ fn unwrapped(endpoint: &str) -> String {
 
 /// Returns the text of a key, intact or not, that was given in place of a path.
 pub(crate) fn text_in(path: &Path) -> Option<&str> {
-    let is_key = |text: &&str| after_prefix(text).is_some() || text.split(':').any(|part| decode(part).is_some());
-    path.to_str().filter(is_key).filter(|_| !path.exists())
+    let is_key = |text: &str| after_prefix(text).is_some() || text.split(':').any(|part| decode(part).is_some());
+    // Kubernetes prints its secrets in Base64.
+    let is_encoded_key = |text: &str| {
+        base64_simd::forgiving_decode_to_vec(text.as_bytes())
+            .is_ok_and(|bytes| is_key(&String::from_utf8_lossy(&bytes)))
+    };
+    path.to_str().filter(|text| is_key(text) || is_encoded_key(text)).filter(|_| !path.exists())
 }
 
 /// Decodes the keys at the start of `text`.
@@ -327,6 +351,9 @@ mod tests {
             format!("export CAIRN_KEY='{token}'"),
             format!("{{\"token\": \"{token}\"}}"),
             format!("Run this:\nh2$ cairnd join \\\n  --token {token} --adopt\nWith a package, run another command."),
+            format!("# The key ci. {COMMENT_END} {token}"),
+            format!("# The key ci. {COMMENT_END}\\n{token}"),
+            format!("# cairnd up --token {token}"),
             token.replace("AQEB", "AQ EB").replace(',', ", "),
         ];
         for (start, end) in (1..token.len()).map(|column| token.split_at(column)) {
@@ -355,6 +382,7 @@ mod tests {
         assert_eq!(Key::parse(&format!("{line}{}", key().to_token())), Err(InvalidKey::Several));
         assert_eq!(Key::parse(&format!("{}\n{line}", &line[..60])), Err(InvalidKey::Several));
         assert_eq!(Key::parse(&line.replacen("AQEB", "AQEC", 1)), Err(InvalidKey::Damaged));
+        assert_eq!(Key::parse(&format!("# {COMMENT_END}\n# {line}")), Err(InvalidKey::Empty));
         assert_eq!(Key::parse("ssh-ed25519 AAAA"), Err(InvalidKey::Prefix));
     }
 
@@ -376,6 +404,8 @@ mod tests {
         for damaged in [&line[1..], &line[..line.len() - 1]] {
             assert!(!Key::read(Path::new(damaged)).unwrap_err().message.contains("AQEB"));
         }
+        let encoded = base64_simd::STANDARD.encode_to_string(&line);
+        assert!(!Key::read(Path::new(&encoded)).unwrap_err().message.contains(&encoded));
         assert!(!format!("{:?}", key()).contains("1, 1"));
     }
 }

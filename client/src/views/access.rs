@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::protocol::api::access as api;
+use crate::protocol::key::COMMENT_END;
 use cairn_store::access::{KeyKind, KeyName, Right};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -52,7 +53,7 @@ impl View for NewKey {
     fn table(&self) -> String {
         let Key { name, may, on, .. } = &self.about;
         let on = if on.is_empty() { String::new() } else { format!(" on {}", listed(on)) };
-        format!("# The key {name}, which may {}{on}. Keep this file secret.\n{}", listed(may), self.key)
+        format!("# The key {name}, which may {}{on}. {COMMENT_END}\n{}", listed(may), self.key)
     }
 }
 
