@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use cairn_store::id::RequestId;
+use cairn_store::level::Level;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
@@ -51,7 +52,17 @@ impl Client {
     /// Replaces one of a segment's rules, and returns all of them.
     pub async fn set_rule(&self, name: &Name, rule: Rule) -> Result<Rules, Error> {
         let (request, wait) = (self.new_request(), self.wait_in_all());
-        self.send(&SetRule { request, name: name.clone(), rule, wait }).await
+        let is_new = matches!(rule, Rule::Keep(_));
+        match self.send(&SetRule { request, name: name.clone(), rule, wait }).await {
+            // A node of 0.2.0 cannot parse that rule.
+            Err(error)
+                if is_new && error.code == Code::Invalid && self.level_below(Level::TRIMMING).await.is_some() =>
+            {
+                let message = format!("this rule needs a finished upgrade to {}", Level::TRIMMING.release());
+                Err(Error::new(Code::Conflict, message).hint("see `cairn cluster upgrade`"))
+            }
+            reply => reply,
+        }
     }
 
     /// Makes `node` the owner. The newest version is loaded there first, so a running application stays up meanwhile.

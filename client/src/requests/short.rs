@@ -27,6 +27,9 @@ use crate::protocol::api::{
 /// Minimum time-out of a health request. The node first waits for a quorum.
 const HEALTH_MIN: Duration = Duration::from_secs(4);
 
+/// Longest time by which the request for the cluster's level delays other work.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl Client {
     /// Returns the identity of the node that replies.
     pub async fn hello(&self) -> Result<Hello, Error> {
@@ -155,6 +158,12 @@ impl Client {
     pub async fn takes_patches(&self) -> bool {
         // A node of an earlier release does not know the request.
         self.send(&ShowLevel {}).await.is_ok_and(|level| level >= Level::PATCHES)
+    }
+
+    /// Returns the cluster's level if an unfinished upgrade keeps it below `needed`, and the node says so quickly.
+    pub async fn level_below(&self, needed: Level) -> Option<Level> {
+        let asked = async { self.session(LEVEL_TIMEOUT).await.ok()?.level(needed, LEVEL_TIMEOUT).await };
+        tokio::time::timeout(LEVEL_TIMEOUT, asked).await.ok()?.filter(|level| *level < needed)
     }
 
     /// Finishes an upgrade now. Afterwards no node can be downgraded.

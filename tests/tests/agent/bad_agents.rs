@@ -121,6 +121,10 @@ fn agent_times_out_without_a_node_and_waits_for_a_quorum() {
     command.args(words("app", &state, &[], IDLE));
     let error = Run::of(&mut command).expect(5).error();
     assert!(error["hint"].as_str().unwrap().contains("cairnd is running"), "{error}");
+    let mut command = std::process::Command::new(cairn_tests::bins::cairn());
+    command.args(["--endpoint", &nobody, "--timeout", "2s"]).args(words("app", &state, &[], IDLE));
+    let shown = Run::of(&mut command).expect(5).stderr;
+    assert!(shown.starts_with("cairn run app: waiting for the node: cannot reach"), "{shown}");
     cluster.kill("n2");
     cluster.kill("n3");
     let mut agent = Agent::start(cluster.command("n1", words("app", &state, &[], IDLE)));

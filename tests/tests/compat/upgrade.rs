@@ -360,3 +360,20 @@ fn the_runbook_upgrades_a_used_cluster_and_every_version_loads(release: Release)
         assert!(output.contains(expected), "{expected:?} is missing: {output}");
     }
 }
+
+#[test]
+fn options_that_need_the_upgrade_say_so_before_any_work() {
+    let Some((old, _)) = cairn_tests::released::V0_2_0.programs() else { return };
+    let cluster = start_released(&old, &NODES);
+    let state = format!("{}/state/", cluster.scratch().display());
+    let run = |flag| cluster.cairn("n1", ["run", "app", "--timeout", "5s", "--state", &state, flag, "--", "true"]);
+    if cairn_tests::mounts::can_use_fuse() {
+        let mounted = run("--sync").expect(5);
+        assert!(mounted.stderr.contains("cannot save until the upgrade from 0.2.0"), "{mounted:?}");
+        cluster.cairn("n1", ["show", "app"]).expect(3);
+    }
+    let plain = run("--output=table");
+    assert!(plain.stderr.contains("--fall-back have no effect until the upgrade"), "{plain:?}");
+    let rule = cluster.cairn("n1", ["retain", "app", "--keep", "5"]).expect(4);
+    assert!(rule.stderr.contains("needs a finished upgrade"), "{rule:?}");
+}

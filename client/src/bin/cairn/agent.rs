@@ -6,8 +6,8 @@
 //! - `workload`: the processes that use the state; `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
 //! - `state`: the state path and its marker file; `capture`: reads the state into `staging`;
 //! - `mount`: the file system over the state; `volatile`: marks a state whose fsyncs have not reached its disk;
-//! - `local_node`: the local node; `lock`: allows one agent per name on that node; `nested`: protects the state
-//!   of another agent;
+//! - `local_node`: the local node; `startup`: waits for it; `lock`: allows one agent per name on that node;
+//!   `nested`: protects the state of another agent;
 //! - `note`, `status`: reports to the user and the node;
 //! - `volume`: the agent of a Kubernetes volume, whose workload is pods.
 
@@ -24,6 +24,7 @@ mod note;
 mod process;
 mod signals;
 mod staging;
+mod startup;
 mod state;
 mod status;
 mod volatile;
@@ -35,16 +36,14 @@ use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cairn_client::agent::driver::{AgentConfig, REQUEST_MAX, SaveTerms};
-use cairn_client::agent::machine::{Settings, Topic};
-use cairn_client::connection::TIMEOUT_MAX;
-use cairn_client::connection::backoff::Backoff;
+use cairn_client::agent::driver::{AgentConfig, SaveTerms};
+use cairn_client::agent::machine::Settings;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::fault::Fault;
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 use rustix::process::Signal;
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::Duration;
 
 use crate::agent::args::RunArgs;
 use crate::commands::save::args::CopiesArgs;
@@ -65,8 +64,6 @@ pub(crate) use managed::{attend, order};
 pub(crate) use process::flusher::run as flush;
 pub(crate) use process::guard::{become_ward, run as guard};
 
-/// Delays before retrying a node that does not reply.
-const RETRY: Backoff = Backoff::constant(Duration::from_secs(1));
 /// How long the final save is retried if `--timeout` is not given.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
 
@@ -121,7 +118,7 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
     loop {
         let notes = Notes::new(config.name.clone(), globals.output);
         let mut home = tokio::select! {
-            home = find(&candidates, globals.timeout, &notes) => home?,
+            home = startup::until_served(&candidates, globals.timeout, Some(&config), &notes) => home?,
             () = signals.end() => return Ok(0),
         };
         // A replacement must have the same endpoint: other nodes on this machine may have their own agents.
@@ -178,23 +175,6 @@ fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
     let message = format!("{} is the state of {other}, not of {name}", state.path().display());
     let hint = "use a separate path for each name, or pass --force to use this state anyway";
     Err(Error::new(Code::Conflict, message).hint(hint).into())
-}
-
-/// Waits until the local node replies, for at most `timeout`.
-async fn find(endpoints: &[String], timeout: Option<Duration>, notes: &Notes) -> Result<Home, Report> {
-    let (start, limit) = (Instant::now(), timeout.unwrap_or(TIMEOUT_MAX));
-    let mut backoff = RETRY;
-    loop {
-        let report = match Home::find(endpoints, REQUEST_MAX.min(limit)).await {
-            Ok(home) => return Ok(home),
-            Err(report) => report,
-        };
-        if !report.retryable || start.elapsed() >= limit {
-            return Err(report);
-        }
-        notes.say_once(Topic::Waiting, None, None, &format!("waiting for the node: {}", report.message));
-        sleep(backoff.next_delay()).await;
-    }
 }
 
 /// Checks that `program` exists and is executable, so that a typo fails before the name is claimed.

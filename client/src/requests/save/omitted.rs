@@ -2,17 +2,11 @@
 //!
 //! Such a save must still succeed, because applications keep working during an upgrade. It returns a warning instead.
 
-use std::time::Duration;
-
 use cairn_store::level::Level;
-use tokio::time::timeout;
 
 use super::{SaveOptions, SaveOutcome};
 use crate::connection::Client;
 use crate::protocol::fault::Fault;
-
-/// Longest time by which the request for the cluster's level delays a committed save.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The level that each part of a save needs, and the result at a lower level.
 pub(super) struct Omissions(Vec<(Level, &'static str)>);
@@ -39,8 +33,7 @@ impl Omissions {
     ) -> Result<SaveOutcome, Fault> {
         let mut outcome = saved?;
         let Some(highest) = self.0.iter().map(|(needed, _)| *needed).max() else { return Ok(outcome) };
-        let asked = async { client.session(LEVEL_TIMEOUT).await.ok()?.level(highest, LEVEL_TIMEOUT).await };
-        if let Ok(Some(level)) = timeout(LEVEL_TIMEOUT, asked).await {
+        if let Some(level) = client.level_below(highest).await {
             let release = level.release();
             outcome.warnings.extend(self.0.into_iter().filter(|(needed, _)| level < *needed).map(|(_, result)| {
                 format!("{result}, because the upgrade from {release} is not finished; see `cairn cluster upgrade`")

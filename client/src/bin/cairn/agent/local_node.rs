@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
+use cairn_client::connection::{Client, OnContact};
 use cairn_client::protocol::api::{Code, Error, Hello};
 use cairn_client::protocol::fault::FileFault;
 use cairn_client::requests::spool::Spool;
@@ -35,12 +35,20 @@ pub(super) struct Home {
 impl Home {
     /// Returns the first of `endpoints` that is on this machine. Nodes that do not reply within `limit`, or whose
     /// spool cannot be read, are skipped.
-    pub(super) async fn find(endpoints: &[String], limit: Duration) -> Result<Self, Report> {
+    pub(super) async fn find(
+        endpoints: &[String],
+        limit: Duration,
+        on_contact: Option<OnContact>,
+    ) -> Result<Self, Report> {
         let mut remote = None;
         let mut unreachable: Option<Error> = None;
         let mut unreadable = None;
         for endpoint in endpoints {
-            let hello = match Client::new(vec![endpoint.clone()], limit).hello().await {
+            let mut client = Client::new(vec![endpoint.clone()], limit);
+            if let Some(on_contact) = on_contact.clone() {
+                client = client.telling(on_contact);
+            }
+            let hello = match client.hello().await {
                 Ok(hello) => hello,
                 // The local node is usually listed first, so an outage of a later one must not hide a lack of access.
                 Err(_) if unreadable.is_some() => continue,

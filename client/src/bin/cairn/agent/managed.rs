@@ -54,7 +54,7 @@ pub(crate) async fn attend(globals: &Globals, args: AttendArgs) -> Result<u8, Re
     // Use only the first endpoint: other nodes on this machine may have their own agents.
     let own: Vec<String> = endpoints.iter().take(1).cloned().collect();
     let mut home = tokio::select! {
-        home = super::find(&own, None, &notes) => home?,
+        home = super::startup::until_served(&own, None, None, &notes) => home?,
         () = control.end() => return if resume { Err(unsaved(state.path())) } else { Ok(0) },
     };
     home.endpoints = endpoints;

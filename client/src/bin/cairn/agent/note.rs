@@ -68,6 +68,10 @@ impl Notes {
         }
     }
 
+    pub(super) fn is_for_people(&self) -> bool {
+        self.format == Format::Table
+    }
+
     /// Notifies systemd that the agent is ready or stopping.
     pub(super) fn notify(&self, state: NotifyState<'_>) {
         // Best effort: the agent may not be running under systemd.

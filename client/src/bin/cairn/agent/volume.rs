@@ -106,7 +106,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     if args.leave && !has_run {
         return clear(&state, plugin).await.map(|()| 0);
     }
-    let home = Home::find(&globals.endpoints(), REQUEST_MAX).await?;
+    let home = Home::find(&globals.endpoints(), REQUEST_MAX, None).await?;
     // Both locks are held until the agent exits.
     let _lock = home.lock(&spec.name)?;
     let _state_lock = home.lock_state(&state)?;

@@ -60,7 +60,7 @@ impl Renewal {
 
 async fn connect(endpoints: &[String]) -> (Client, NodeName) {
     loop {
-        if let Ok(home) = Home::find(endpoints, REQUEST_MAX).await
+        if let Ok(home) = Home::find(endpoints, REQUEST_MAX, None).await
             && let Ok(client) = home.client(REQUEST_MAX).await
         {
             return (client, home.node);
