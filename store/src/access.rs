@@ -178,7 +178,7 @@ impl Rights {
         if self.may.is_empty() {
             Err("a key needs at least one right".into())
         } else if self.on.len() > KEY_NAMES_MAX {
-            Err(format!("a key can be limited to at most {KEY_NAMES_MAX} names"))
+            Err(format!("a key can be limited to at most {KEY_NAMES_MAX} names, not {}", self.on.len()))
         } else if !self.on.is_empty() && (self.may.contains(&Right::Join) || self.may.contains(&Right::Operate)) {
             Err("the rights join and operate give access to all names, so they cannot be limited to some".into())
         } else {

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::input::address::{self, ENDPOINT_DEFAULT};
+use crate::input::path;
 use crate::protocol::api::{Code, Error};
 use crate::protocol::fault::Cause;
 use crate::protocol::key::KeyError;
@@ -13,8 +14,8 @@ use crate::protocol::wire::{Refusal, RefusalCode, WireError};
 const CHECK_NODE: &str = "check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS";
 
 /// Hint for a node that refuses the client's key, or its lack of one.
-const ASK_FOR_KEY: &str =
-    "set CAIRN_KEY to a file from `cairn key new NAME`; on a node's machine, the group of its spool needs no key";
+const ASK_FOR_KEY: &str = "set CAIRN_KEY to a file from `cairn key new NAME`; on a node's machine, the group of its spool needs no key \
+    if it can enter every directory above";
 
 /// The reason why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +69,9 @@ impl DialError {
 
     /// Returns the suggested next step after this error at `endpoint`.
     fn hint(&self, endpoint: &str) -> String {
+        if let Some(Err(advice)) = endpoint.strip_prefix("unix:").map(|socket| path::literal(socket.into())) {
+            return advice;
+        }
         match self {
             Self::Address => correction(endpoint),
             Self::Connect(error) if is_malformed(error) => correction(endpoint),

@@ -53,6 +53,9 @@ pub(crate) async fn invite(client: &Client, args: InviteArgs, output: &Output) -
     key.endpoints.truncate(INVITATION_SEEDS);
     output.note(format!("Run this on one new machine, within {}:", humantime::format_duration(args.span)));
     output.print(&views::Invitation::new(key.to_token(), &info, io::stdout().is_terminal()))?;
+    if !io::stdout().is_terminal() {
+        output.note("Without a configuration file, run `cairnd up --token TOKEN` instead.");
+    }
     output.note("With a package, run `cairn-setup join --token TOKEN` instead.");
     let is_loopback = |endpoint: &String| endpoint.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
     if key.endpoints.iter().all(is_loopback) {

@@ -1,11 +1,11 @@
 //! `cairnd join`: adds this node to an existing cluster.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
 use cairn_client::connection::dial::KeyConnect;
+use cairn_client::connection::{Client, Contact, OnContact};
 use cairn_client::protocol::api::{Code, NodeInfo, NodeState, Outcome};
 use cairn_client::protocol::key::Key;
 use cairn_node::cluster::identity::Identity;
@@ -88,7 +88,8 @@ impl Target {
             check_unused(&config.dir)?;
         }
         let runtime = small_runtime()?;
-        let (cluster, seeds) = runtime.block_on(first_contact_with(keys, &self.seeds, has_joined))?;
+        let (cluster, seeds) =
+            runtime.block_on(first_contact_with(keys, &self.seeds, has_joined, &notice_once(format)))?;
         if !runtime.block_on(seeds.is_closed())? {
             let warnings = config.allow_open()?;
             output::warn(&warnings, format);
@@ -117,16 +118,31 @@ fn parse_token(text: &str) -> Result<Key, Failure> {
     })
 }
 
+/// Returns a callback that reports the first seed that does not reply.
+fn notice_once(format: Format) -> OnContact {
+    let once = Once::new();
+    Arc::new(move |contact| {
+        if let Contact::Failed(error) = contact
+            && error.retryable
+            && format == Format::Table
+        {
+            let hint = "check that cairnd is running there, and that no firewall is in the way";
+            once.call_once(|| output::note(&format!("waiting: {}\nhint: {hint}", error.message)));
+        }
+    })
+}
+
 /// Tries each key until the seeds accept one. Returns their cluster, and a client with that key.
 async fn first_contact_with(
     keys: Vec<KeyConnect>,
     seeds: &[String],
     has_joined: bool,
+    on_contact: &OnContact,
 ) -> Result<(ClusterId, Client), Failure> {
     let (mut first_failure, mut used) = (None, None);
     for key in keys.into_iter().map(Arc::new) {
         let client = Client::with_connect(key.clone(), seeds.to_vec(), REQUEST_TIMEOUT);
-        match first_contact(seeds, &key).await {
+        match first_contact(seeds, &key, on_contact).await {
             // A used invitation can still connect, but cannot check an existing membership.
             Ok(cluster) if has_joined && client.nodes().await.is_err_and(|error| error.code == Code::Denied) => {
                 used = Some((cluster, client));
@@ -140,10 +156,14 @@ async fn first_contact_with(
 }
 
 /// Returns the cluster of the seeds that reply. Fails if they belong to different clusters.
-async fn first_contact(seeds: &[String], key: &Arc<KeyConnect>) -> Result<ClusterId, Failure> {
+async fn first_contact(
+    seeds: &[String],
+    key: &Arc<KeyConnect>,
+    on_contact: &OnContact,
+) -> Result<ClusterId, Failure> {
     let asked = seeds.iter().map(|seed| async move {
-        let hello = Client::with_connect(key.clone(), vec![seed.clone()], SEED_TIMEOUT).hello().await;
-        (seed, hello)
+        let client = Client::with_connect(key.clone(), vec![seed.clone()], SEED_TIMEOUT);
+        (seed, client.telling(on_contact.clone()).hello().await)
     });
     // Contact them concurrently, so that the time-outs of unreachable seeds do not add up.
     let mut answers = stream::iter(asked).buffered(CONCURRENT_SEEDS_MAX);
