@@ -43,7 +43,9 @@ pub fn unexpanded(path: &Path) -> Option<&Path> {
         let end = start + component.len();
         // A file such as `~draft.txt` names no user.
         let is_home = start == 0 && (component == b"~" || component.starts_with(b"~") && end < bytes.len());
-        if is_home || !is_literal && has_variable(&String::from_utf8_lossy(component)) {
+        // Docker's `--env-file` passes quotes on, which would make an absolute path relative.
+        let is_quote = start == 0 && end < bytes.len() && starts_with_quote(bytes) && bytes.first() == bytes.last();
+        if is_home || is_quote || !is_literal && has_variable(&String::from_utf8_lossy(component)) {
             found = bytes.get(..end);
         }
         is_literal = component == b".";
@@ -54,6 +56,9 @@ pub fn unexpanded(path: &Path) -> Option<&Path> {
 
 /// Returns how to correct the result of [`unexpanded`].
 pub fn advice(start: &Path) -> String {
+    if starts_with_quote(start.as_os_str().as_bytes()) {
+        return "the quotes would become part of the path: remove them".into();
+    }
     let name = start.file_name().unwrap_or_default().display();
     format!("{name} is not expanded here: write the full path, or ./{name} for a file with that name")
 }
@@ -61,6 +66,10 @@ pub fn advice(start: &Path) -> String {
 /// Returns whether `path` exists, or is hidden from this user.
 pub fn exists(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
+fn starts_with_quote(path: &[u8]) -> bool {
+    matches!(path.first(), Some(b'"' | b'\''))
 }
 
 /// Finds `${name}`, `$(name)` and `$NAME`, but not the `$` in a file name such as `Outer$Inner.class`.

@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
 /// # Errors
 /// See [`parse`]. A rate such as `100Mb/s` is refused, because it usually counts bits.
 pub fn rate(text: &str) -> Result<u64, String> {
-    match bare(text).strip_suffix("/s") {
+    match bare(text).strip_suffix(['s', 'S']).and_then(|rest| rest.strip_suffix('/')) {
         Some(size) if size.ends_with('b') => Err("expected bytes per second, such as 100MB/s, not bits".into()),
         size => parse(size.unwrap_or(text)),
     }

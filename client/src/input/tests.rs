@@ -28,6 +28,7 @@ fn sizes_are_read_as_other_programs_write_them() {
         assert!(size::parse(text).is_err(), "{text}");
     }
     assert_eq!(["32MiB", "32.00 MiB/s"].map(size::rate), [Ok(32 << 20), Ok(32 << 20)]);
+    assert_eq!(size::rate("10MB/S"), Ok(10_000_000));
     assert!(size::rate("100Mb/s").unwrap_err().contains("not bits"));
 }
 
@@ -70,6 +71,9 @@ fn times_may_have_a_space_and_an_offset() {
     for (text, millis) in [
         ("2H", NOON),
         ("2h ago", NOON),
+        ("2H AGO", NOON),
+        ("now", NOON + 7_200_000),
+        ("2026-01-31 13:00:00 +0100 CET", NOON),
         ("2026-01-31", NOON - 43_200_000),
         ("2026-01-31T12:00:00Z", NOON),
         ("2026-01-31t12:00z", NOON),
@@ -125,6 +129,7 @@ fn unexpanded_component_is_refused_unless_it_exists() {
     for text in ["-", "db/", "~draft.txt", "a/~/b", "./~/db", "/srv/./$HOME", "Outer$INNER.class", "$1", "c$"] {
         assert_eq!(path::unexpanded(Path::new(text)), None, "{text}");
     }
+    assert!(path::literal("\"/srv/db\"".into()).unwrap_err().contains("quotes"));
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("$DATA")).unwrap();
     let below = dir.path().join("$DATA/new");

@@ -27,7 +27,11 @@ pub fn reading(text: &str) -> Option<String> {
 }
 
 fn without_ago(text: &str) -> &str {
-    bare(text).strip_suffix(" ago").unwrap_or(text)
+    match bare(text).rsplit_once(' ') {
+        Some((span, word)) if word.eq_ignore_ascii_case("ago") => span,
+        None if bare(text).eq_ignore_ascii_case("now") => "0s",
+        _ => text,
+    }
 }
 
 fn absolute(text: &str) -> Option<WallTime> {
@@ -47,7 +51,9 @@ fn offset_minutes(zone: &str) -> Option<i64> {
     if matches!(zone, "" | "Z" | "UTC" | "GMT") {
         return Some(0);
     }
-    let digits = zone.strip_prefix(['+', '-'])?;
+    // Go prints the zone's name behind the offset.
+    let named = zone.split_once(' ').filter(|(_, name)| name.len() > 2 && name.chars().all(char::is_alphabetic));
+    let digits = named.map_or(zone, |(offset, _)| offset).strip_prefix(['+', '-'])?;
     let (hours, minutes) = digits.split_once(':').or_else(|| digits.split_at_checked(2))?;
     let number = |text: &str, limit: i64| {
         let has_two_digits = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_digit());

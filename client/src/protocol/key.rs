@@ -254,7 +254,12 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
 
 /// Returns the value of [`KEY_VARIABLE`], for [`Key::read`]. An empty variable counts as unset.
 pub fn named_file() -> Option<PathBuf> {
-    let named = PathBuf::from(std::env::var_os(KEY_VARIABLE).filter(|path| !path.is_empty())?);
+    path_in(KEY_VARIABLE)
+}
+
+/// Returns the path in a variable, without quotes and with `~/` expanded.
+fn path_in(variable: &str) -> Option<PathBuf> {
+    let named = PathBuf::from(std::env::var_os(variable).filter(|path| !path.is_empty())?);
     let unquoted = named.to_str().filter(|_| !named.exists()).map(input::text::bare);
     // Reading reports a path that cannot be expanded.
     Some(unquoted.and_then(|text| input::path::expand(text.into()).ok()).unwrap_or(named))

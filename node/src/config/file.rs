@@ -47,6 +47,7 @@ pub(super) fn check_paths(values: &Values, file: &Path, dir: &Path) -> Result<Ve
         if !path::exists(&literal) && !path::exists(&dir.join("node.toml")) {
             return Err(values.wrong(key, &format!("invalid value \"{value}\""), &path::advice(start)));
         }
+        let literal = std::path::absolute(&literal).unwrap_or(literal);
         warnings.push(format!("{key}: \"{value}\" is not expanded, so it refers to {}", literal.display()));
     }
     Ok(warnings)

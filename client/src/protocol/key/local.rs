@@ -209,7 +209,7 @@ fn candidates() -> Vec<(PathBuf, bool)> {
 }
 
 fn named_dir() -> Option<PathBuf> {
-    std::env::var_os(RUNTIME_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+    super::path_in(RUNTIME_VARIABLE)
 }
 
 /// Returns a user's runtime directories. They do not depend on variables, which differ between a login, `sudo` and `cron`.
