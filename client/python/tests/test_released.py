@@ -94,14 +94,30 @@ def parameters(signature):
     return pairs(given.posonlyargs + given.args, given.defaults), others, (ast.unparse(function.returns), kind)
 
 
+def accepts(new, old):
+    """Returns whether a parameter has the name and the default of an older one, and accepts all its types."""
+    (name, _, types), (old_name, _, old_types) = (text.partition(": ") for text, _ in (new, old))
+    return (name, new[1]) == (old_name, old[1]) and alternatives(old_types) <= alternatives(types)
+
+
+def alternatives(annotation):
+    """Returns the members of a union."""
+    union = ast.parse(annotation or "object", mode="eval").body
+    if isinstance(union, ast.BinOp):
+        return alternatives(ast.unparse(union.left)) | alternatives(ast.unparse(union.right))
+    return {annotation}
+
+
 def extends(new, old):
-    """Returns whether a description equals an older one, apart from added parameters that have defaults."""
+    """Returns whether a description equals an older one, apart from further accepted types and optional parameters."""
     if not (new.startswith("(") and old.startswith("(")):
         return old in (new, "")
     positional, others, result = parameters(new)
     old_positional, old_others, old_result = parameters(old)
-    added = [*positional[len(old_positional) :], *(others - old_others)]
-    is_kept = positional[: len(old_positional)] == old_positional and old_others <= others and result == old_result
+    kept = {other for other in others if any(accepts(other, old_other) for old_other in old_others)}
+    added = [*positional[len(old_positional) :], *(others - kept)]
+    has_positional = sum(map(accepts, positional, old_positional)) == len(old_positional)
+    is_kept = has_positional and len(kept) == len(old_others) and result == old_result
     return is_kept and all(default is not None for _, default in added)
 
 
@@ -130,10 +146,14 @@ def test_every_released_name_can_be_imported():
             assert hasattr(importlib.import_module(module), attribute), name
 
 
-def test_only_optional_parameters_may_be_added():
+def test_only_types_and_optional_parameters_may_be_added():
     old = "(a: int, b: int=1, *, c: int=2) -> int"
     assert extends("(a: int, b: int=1, d: int=0, *, e: int=3, c: int=2, **more: int) -> int", old)
+    wider = "(a: int | str, b: int=1, *, c: str | int=2) -> int"
+    assert extends(wider, old)
+    assert not extends(old, wider)
     for broken in [
+        "(a: int, b: int=1, *, c: str=2) -> int",
         "(b: int, a: int=1, *, c: int=2) -> int",
         "(a: int, b: int=9, *, c: int=2) -> int",
         "(a: int, *, b: int=1, c: int=2) -> int",

@@ -8,13 +8,14 @@ import os
 import tempfile
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
-from numbers import Number
+from datetime import timedelta
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, BinaryIO, Literal, TextIO, TypedDict, overload
 
 from . import _spool
 from ._create import Creation, save
 from ._error import Error, IgnoringSystemErrors, ignoring
+from ._input import to_seconds
 from ._lease import Lease
 from ._patched import PatchedFile
 from ._program import Program, command, file_operand, pairs
@@ -101,11 +102,11 @@ class Client:
         endpoints: str | Sequence[str] | None = None,
         *,
         key: str | os.PathLike[str] | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | str | None = None,
         program: str | os.PathLike[str] = "cairn",
     ) -> None:
-        if timeout is not None and not isinstance(timeout, Number):
-            raise TypeError(f"the timeout must be a number of seconds, not {timeout!r}")
+        if timeout is not None:
+            timeout = to_seconds(timeout)
         if endpoints is not None and not isinstance(endpoints, str):
             endpoints = ",".join(endpoints)
         self._program = Program(os.fspath(program), endpoints, None if key is None else os.fspath(key), timeout)
@@ -292,7 +293,9 @@ class Client:
         """Gives up the ownership that was claimed in this epoch."""
         self._program.run(command("release", name, epoch=epoch))
 
-    def lease(self, name: str, seconds: float = 10, *, on_lost: Callable[[Error], object] | None = None) -> Lease:
+    def lease(
+        self, name: str, seconds: float | timedelta | str = 10, *, on_lost: Callable[[Error], object] | None = None
+    ) -> Lease:
         """Returns a context manager that claims an existing name under a lease, renews it, and releases it at the end.
 
         No other node can claim the name meanwhile. The lease is lost when a renewal is refused, or none has succeeded
@@ -303,7 +306,7 @@ class Client:
             on_lost: Called once with the error, in the renewing thread.
         """
         _check_not_supervised(name)
-        return Lease(self._program, name, seconds, on_lost)
+        return Lease(self._program, name, to_seconds(seconds), on_lost)
 
     def watch(self, prefix: str = "", *, start: int | None = None) -> Generator[Event, None, None]:
         """Yields the changes to names that start with `prefix`, in order and at least once, until it is closed.

@@ -3,12 +3,29 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal
 
+#: Control characters other than tabs and line feeds, and those that reverse the direction of a text.
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+
+
+def _printable(text: str) -> str:
+    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    if _CONTROL.search(message := record.getMessage()):
+        record.msg = _printable(message)
+        record.args = ()
+    return True
+
+
 log = logging.getLogger("cairnstore")
+log.addFilter(_escape)
 
 
 class Error(Exception):
@@ -38,7 +55,7 @@ class Error(Exception):
         self.kept: Path | None = None
 
     def __str__(self) -> str:
-        return f"{self.message} [{self.code}]\nhint: {self.hint}"
+        return _printable(f"{self.message} [{self.code}]\nhint: {self.hint}")
 
 
 @contextmanager

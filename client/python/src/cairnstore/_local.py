@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ._client import Client
 from ._error import Error
+from ._input import to_directory
 from ._node import LOOPBACK, START_SECONDS_MAX, Node, address, polling
 
 #: The nodes that this process has started, by their data directory.
@@ -57,7 +58,7 @@ def local(directory: str | os.PathLike[str]) -> LocalNode:
     It sets `CAIRN_ENDPOINTS` and `CAIRN_KEY`, so this package and child processes use that node by default. The node
     ends with this process. If it already runs, even as the child of another process, the call only selects it.
     """
-    node = Node(Path(directory).expanduser().resolve() / "cairn-node")
+    node = Node(to_directory(directory) / "cairn-node")
     try:
         node.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         hint = f"see {node.log}, or end the process that has started it"

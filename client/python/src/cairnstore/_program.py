@@ -47,6 +47,8 @@ def command(verb: str, *operands: str, **flags: object) -> list[str]:
 
 def duration(seconds: float) -> str:
     """Formats a duration for a flag."""
+    if not 0 <= seconds < math.inf:
+        raise Error("invalid", f"{seconds} seconds is not a duration", "pass a finite, positive number")
     return f"{math.ceil(seconds * 1000)}ms"
 
 

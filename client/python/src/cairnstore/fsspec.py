@@ -58,7 +58,7 @@ class CairnFileSystem(AbstractFileSystem):
         endpoints: str | Sequence[str] | None = None,
         *,
         key: str | os.PathLike[str] | None = None,
-        timeout: float | None = None,
+        timeout: float | str | None = None,
         replicas: int | None = None,
         ack: Ack | None = None,
         keep: int | None = None,

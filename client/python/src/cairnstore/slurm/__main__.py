@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from .._error import Error
+from .._input import to_directory, to_seconds
 from ._task import Options, Task
 
 #: Slurm kills a job 30 s after SIGTERM, by default. The rest of that time is for the last uploads.
@@ -16,7 +17,7 @@ GRACE_SECONDS = 20
 
 
 def seconds(text: str) -> float:
-    value = float(text.removesuffix("s"))
+    value = to_seconds(text) if text[-1:].isalpha() else float(text)
     if not 0 <= value < math.inf:
         raise ValueError(text)
     return value
@@ -32,7 +33,10 @@ def setting(text: str) -> tuple[str, str]:
 def path(text: str) -> Path:
     if not text or "://" in text:
         raise ValueError(text)
-    return Path(text).expanduser().resolve()
+    try:
+        return to_directory(text)
+    except Error as error:
+        raise argparse.ArgumentTypeError(error.message) from error
 
 
 def parse(words: list[str]) -> Options:
