@@ -145,6 +145,8 @@ struct UploadTable {
     write_failed: bool,
     /// Number of versions that this node's last sweep found in global storage, but not in the cluster's history.
     unknown_commits: usize,
+    /// Number of damaged versions that the last [`salvage`] has left out.
+    skipped_versions: u64,
 }
 
 /// One attempt to upload a copy.
@@ -272,6 +274,10 @@ impl GlobalStorage {
     /// Returns whether this node's last uploads of a segment have failed or were overtaken by retention.
     pub(crate) fn needs_record(&self, segment: SegmentId) -> bool {
         self.lock().retries.needs_record(segment)
+    }
+
+    pub(crate) fn skipped_versions(&self) -> u64 {
+        self.lock().skipped_versions
     }
 
     pub(crate) fn set_unknown_commits(&self, count: usize) {

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 use crate::connection::retry::PAUSE_MIN;
 use crate::connection::{Client, is_unknown_request};
 use crate::protocol::api::short::{
-    CheckHealth, CheckRemoval, CheckStop, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs, SetDrain, ShowDrain,
-    ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
+    CheckHealth, CheckRemoval, CheckStop, CountSkipped, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs,
+    SetDrain, ShowDrain, ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
 };
 use crate::protocol::api::upgrade::{Admitted, CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade, Upgrade};
 use crate::protocol::api::{
@@ -225,6 +225,11 @@ impl Client {
     /// Returns the status of global storage: the nodes that can reach it, its contents and pending uploads.
     pub async fn global(&self) -> Result<GlobalStatus, Error> {
         self.send(&ShowGlobal { wait: self.wait() }).await
+    }
+
+    /// Returns the number of damaged versions that the node has left out of its last backup of global storage.
+    pub async fn skipped_versions(&self) -> Result<u64, Error> {
+        self.send(&CountSkipped {}).await
     }
 
     /// Ends the recovery, so that nodes resume deleting and repairing copies.

@@ -67,6 +67,7 @@ pub async fn from_manifests(global: &GlobalStorage, cluster: ClusterId) -> Resul
     });
     let manifests: Vec<Option<Manifest>> =
         read.buffer_unordered(CONCURRENT_READS).try_collect().await.map_err(unavailable)?;
+    global.lock().skipped_versions = manifests.iter().filter(|manifest| manifest.is_none()).count() as u64;
     let mut manifests: Vec<Manifest> = manifests.into_iter().flatten().collect();
     // Sort, so that the backup does not depend on the order in which the reads finished.
     manifests.sort_by_key(Manifest::stem);

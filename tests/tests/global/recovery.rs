@@ -165,6 +165,20 @@ fn new_cluster_recovers_from_manifests_alone() {
 }
 
 #[test]
+fn recovery_warns_of_versions_that_it_cannot_restore() {
+    let lost = lose_a_cluster();
+    let cluster = lost.cluster();
+    let adopt = || cluster.cairn("n1", ["global", "adopt", "--dry-run"]).expect(0).stderr;
+    assert!(!adopt().contains("damaged"));
+    let manifests = lost.tier().join(&lost.id).join("manifests");
+    let listed = Run::of(std::process::Command::new("find").arg(manifests).args(["-type", "f"])).text();
+    let manifest = listed.lines().find(|path| !path.contains('#')).unwrap();
+    fs::remove_file(manifest).unwrap();
+    fs::write(manifest, "damaged").unwrap();
+    assert!(adopt().contains("has 1 damaged version,"));
+}
+
+#[test]
 fn new_cluster_recovers_from_a_backup_in_global_storage() {
     let lost = lose_a_cluster();
     let cluster = lost.cluster();

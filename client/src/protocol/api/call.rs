@@ -91,6 +91,7 @@ macro_rules! with_calls {
             file::RestoreAttributes => "restore_attributes" -> (), changes;
             steer::RestoreKept => "restore_kept" -> (), changes;
             access::RestoreKeys => "restore_keys" -> (), changes;
+            short::CountSkipped => "count_skipped" -> u64, reads;
             short::ShowRecovery => "show_recovery" -> Option<api::Recovery>, reads;
             short::EndRecovery => "end_recovery" -> (), changes;
 

@@ -113,3 +113,7 @@ pub struct ShowGlobal {
     /// Longest time to wait for a quorum.
     pub wait: Duration,
 }
+
+/// Requests the number of damaged versions that this node has left out of its last backup of global storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountSkipped {}

@@ -2,8 +2,8 @@
 
 use cairn_client::protocol::api::file::RestoreAttributes;
 use cairn_client::protocol::api::short::{
-    CheckHealth, CheckRemoval, CheckStop, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs, SetDrain, ShowDrain,
-    ShowGlobal, ShowRecovery, ShowStatus,
+    CheckHealth, CheckRemoval, CheckStop, CountSkipped, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs,
+    SetDrain, ShowDrain, ShowGlobal, ShowRecovery, ShowStatus,
 };
 use cairn_client::protocol::api::steer::RestoreKept;
 use cairn_client::protocol::api::upgrade::{CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade};
@@ -78,6 +78,13 @@ impl Handle for ShowGlobal {
     async fn handle(self, service: &Service) -> Reply<Self> {
         let asked = Asked::new("global status", &[Right::Monitor]);
         service.guard(asked, service.global_status(self.wait)).await
+    }
+}
+
+impl Handle for CountSkipped {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("count skipped versions", &[Right::Monitor]);
+        service.guard(asked, async { Ok(service.core.global.skipped_versions()) }).await
     }
 }
 

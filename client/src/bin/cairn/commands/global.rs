@@ -22,7 +22,10 @@ pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Repor
 pub(crate) async fn backup(client: &Client, args: StoredArgs, output: &Output) -> Result<u8, Report> {
     match meta::write(client, BackupOf::Stored(args.cluster), &args.file, args.force, output).await {
         Err(report) => Err(explain(client, report).await),
-        done => done,
+        done => {
+            warn_of_damage(client, output).await;
+            done
+        }
     }
 }
 
@@ -33,6 +36,7 @@ pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> 
         Ok(backup) => backup,
         Err(fault) => return Err(explain(client, fault.into()).await),
     };
+    warn_of_damage(client, output).await;
     // Without a terminal, proceed unconfirmed. This is safe: a cluster with segments refuses the request, and global
     // storage is not modified.
     let is_unconfirmed = !options.yes && !options.dry_run && !io::stdin().is_terminal();
@@ -44,6 +48,14 @@ pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> 
     }
     options.yes |= is_unconfirmed;
     meta::begin(client, backup, options, output).await
+}
+
+/// Warns if the backup that the node has just sent may lack versions. A node of 0.2.0 only logs that.
+async fn warn_of_damage(client: &Client, output: &Output) {
+    if let Ok(count @ 1..) = client.skipped_versions().await {
+        let versions = views::counted(count, "damaged version", "damaged versions");
+        output.warn(&format!("global storage has {versions}, which may be lost; see the node's log for the objects"));
+    }
 }
 
 /// Improves the error of a node that refused to read global storage.
