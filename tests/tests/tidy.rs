@@ -410,34 +410,30 @@ fn source_files_are_small_and_have_a_module_comment() {
     }
 }
 
-/// The planted bugs that the simulation must catch are patches. Each must still apply to the sources.
+/// The patch with the bugs that the simulation must catch still applies, and has exactly the listed bugs.
 #[test]
 fn every_planted_bug_applies_to_the_sources() {
-    let mut count = 0;
-    for entry in fs::read_dir(root().join("sim/plants")).unwrap().map(Result::unwrap) {
-        let (path, text) = (entry.path(), fs::read_to_string(entry.path()).unwrap());
-        count += 1;
-        let rule = text.lines().next().unwrap();
-        assert!(rule.contains(": "), "{}: its first line is not RULE: BUG", short(&path));
-        if let Some(scenario) = text.lines().find_map(|line| line.strip_prefix("Scenario: ")) {
-            let scenarios = fs::read_to_string(root().join("sim/src/scenarios.rs")).unwrap();
-            assert!(
-                scenarios.replace([' ', '\n'], "").contains(&format!("play!({scenario},")),
-                "{}: unknown scenario {scenario}",
-                short(&path)
-            );
-        }
-        for file in text.split("\n--- a/").skip(1) {
-            let (name, hunks) = file.split_once('\n').unwrap();
-            let source = fs::read_to_string(root().join(name)).unwrap();
-            for hunk in hunks.split("\n@@ ").skip(1) {
-                let lines = hunk.lines().skip(1).filter_map(|line| line.strip_prefix([' ', '-']));
-                let before: String = lines.flat_map(|line| [line, "\n"]).collect();
-                let places = source.matches(&before).count();
-                assert!(places == 1, "{} matches {places} places in {name}:\n{before}", short(&path));
-            }
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let patch = format!("\n{}", read("sim/plants/bugs.patch"));
+    for file in patch.split("\n--- a/").skip(1) {
+        let (name, hunks) = file.split_once('\n').unwrap();
+        for hunk in hunks.split("\n@@ ").skip(1) {
+            let lines = hunk.lines().skip(1).filter_map(|line| line.strip_prefix([' ', '-']));
+            let before: String = lines.flat_map(|line| [line, "\n"]).collect();
+            let places = read(name).matches(&before).count();
+            assert!(places == 1, "the patch matches {places} places in {name}:\n{before}");
         }
     }
+    let scenarios = read("sim/src/scenarios.rs").replace([' ', '\n'], "");
+    let table = read("sim/plants/bugs.txt");
+    let mut listed = BTreeSet::new();
+    for row in table.lines().filter(|row| row.starts_with(char::is_alphabetic)) {
+        let [name, _rule, scenario, _, ..] = row.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{row}") };
+        assert!(scenario == "-" || scenarios.contains(&format!("play!({scenario},")), "unknown scenario: {row}");
+        listed.insert(name);
+    }
+    assert_eq!(listed, patch.split("planted(\"").skip(1).filter_map(|rest| rest.split('"').next()).collect());
+    let count = listed.len();
     assert!(count >= 16, "found only {count} planted bugs");
 }
 
