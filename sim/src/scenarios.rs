@@ -17,6 +17,7 @@ mod expired_receipts;
 mod founding;
 mod full;
 mod global;
+mod half_checkpoint;
 mod keys;
 mod large_entries;
 mod leader;
@@ -123,6 +124,7 @@ pub static ALL: &[Play] = &[
     play!(storage, Spec { executors: 2, storage: 2, ..Spec::default() }),
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(synced, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
+    play!(half_checkpoint, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(decisions, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     // At least one of any three machines has global storage, so every version with two replicas can be archived.
     play!(global, Spec { executors: 4, storage: 1, ..tiered(Tiered::AllBut(2)) }),

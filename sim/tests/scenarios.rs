@@ -223,6 +223,11 @@ fn agents_wait_for_a_port_leave_a_dead_node_and_give_up_only_a_bad_state() {
 }
 
 #[test]
+fn last_complete_checkpoint_outlasts_torn_versions() {
+    play("half_checkpoint");
+}
+
+#[test]
 fn fsync_that_has_returned_is_in_every_later_state() {
     play("synced");
 }

@@ -62,12 +62,15 @@ pub enum Obstacle {
     BusyPort,
     /// They fail with any state that has this step.
     BadStep(u64),
+    /// They begin a step in place, and keep writing it for ever.
+    EndlessStep,
 }
 
 impl Behaviour {
     fn is_blocked(&self, content: &Content) -> bool {
         self.obstacle.get().is_some_and(|obstacle| match obstacle {
             Obstacle::BusyPort => true,
+            Obstacle::EndlessStep => false,
             Obstacle::BadStep(step) => content.steps.contains(&step),
         })
     }
@@ -194,6 +197,9 @@ impl Application {
             if self.site.is_hung.get() {
                 std::future::pending::<()>().await;
             }
+            if self.site.behaviour.obstacle.get() == Some(Obstacle::EndlessStep) {
+                return self.write_endlessly().await;
+            }
             self.write(&mut content).await?;
             if self.site.has_sync() {
                 self.commit(&mut content).await?;
@@ -206,6 +212,14 @@ impl Application {
             }
         }
         Ok(())
+    }
+
+    async fn write_endlessly(&self) -> io::Result<()> {
+        let _open = self.site.home.open();
+        loop {
+            self.site.home.append(self.site.now(), &[0], true)?;
+            sleep(Duration::from_millis(WRITE_MS_MAX)).await;
+        }
     }
 
     /// Syncs the last step. Sometimes a second thread writes and syncs another step meanwhile.

@@ -77,6 +77,14 @@ impl Deployment {
         Self::start_as(cluster, rng, (Some(mode), capture), true)
     }
 
+    /// Like [`Deployment::start_calm`], for an application that cannot start from a torn state.
+    ///
+    /// # Errors
+    /// A machine cannot take the first state.
+    pub fn start_checkpointing(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
+        Self::start_as(cluster, rng, (Some(WriteMode::Renames), Capture::Auto), true)
+    }
+
     fn start_as(
         cluster: &Cluster,
         rng: SplitMix,
@@ -172,6 +180,11 @@ impl Deployment {
     /// Returns the step back that the cluster has recorded, unless it skips only half checkpoints.
     pub fn fell_back(&self) -> Option<FellBack> {
         self.ledger.application()?.fell_back.filter(|step| Some(step.to) < self.ledger.newest_closed())
+    }
+
+    /// Returns the newest version, if its state is torn.
+    pub fn torn_head(&self) -> Option<u64> {
+        self.ledger.kept().pop().filter(|(_, is_whole)| !is_whole).map(|(version, _)| version.0)
     }
 
     /// Returns whether an agent has saved a cut.
