@@ -31,9 +31,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use cairn_store::id::{ClusterId, NodeId, SegmentId};
+use cairn_store::meta::shares::Shares;
 use cairn_store::meta::state::COMMIT_WINDOW;
 use cairn_store::node::Profile;
-use cairn_store::plan::replies::Shares;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use openraft::async_runtime::WatchReceiver;

@@ -9,7 +9,7 @@
 //! - [`apply`]: one function per command. Placement, time and liveness are arguments of the command. Nothing else is
 //!   read, so every node reaches the same state. A rejection is part of the reply;
 //! - [`event`]: the changes that an entry made, for watchers; [`history`]: the most recent events;
-//! - [`footprint`]: the memory that the state takes;
+//! - [`footprint`]: the memory that the state takes; [`shares`]: each caller's part of the table of replies;
 //! - [`query`]: read-only queries; [`subset`]: a query that is kept up to date; [`rights`]: who may do what;
 //! - [`snapshot`]: encoding of a state as a stream of records; [`backup`]: a state as a file, from which a new
 //!   cluster can be restored;
@@ -27,6 +27,7 @@ pub mod query;
 pub mod reply;
 pub mod rights;
 pub mod salvage;
+pub mod shares;
 pub mod snapshot;
 pub mod state;
 pub mod subset;

@@ -14,7 +14,6 @@
 //! - [`lag`]: whether saves outpace replication;
 //! - [`liveness`]: which members the leader marks up or down;
 //! - [`repair`]: which copies to re-replicate, and which to release;
-//! - [`replies`]: whether a caller has used up its share of the table of replies;
 //! - [`usage`]: when a node reports the bytes that its copies take;
 //! - [`voters`]: which members vote.
 
@@ -30,7 +29,6 @@ pub mod liveness;
 pub mod patch;
 pub mod place;
 pub mod repair;
-pub mod replies;
 pub mod route;
 pub mod source;
 pub mod usage;

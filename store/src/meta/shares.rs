@@ -133,8 +133,7 @@ mod tests {
         let pin = Command::Pin { request, segment, version: Version(1) };
         let used = REQUESTS_MAX * SHARE_PER_FREE;
         let mut shares = Shares { used: [(BUSY, used)].into(), by_expiry: [((UNTIL, BUSY), used)].into() };
-        let mut state = State::default();
-        state.time = UNTIL;
+        let mut state = State { time: UNTIL, ..State::default() };
         assert!(shares.admit(&state, BUSY.who, &pin).is_ok(), "the cluster is open");
         state.access.is_closed = true;
         assert!(shares.admit(&state, BUSY.who, &pin).is_err());
