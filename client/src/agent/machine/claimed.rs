@@ -50,7 +50,9 @@ impl Claimed {
 
     /// Starts again from `head` or from newer local state, after an operator's task.
     pub(super) fn resume(context: &mut Context<'_>, mut own: Own, head: Option<Version>, here: Here) -> Next<Self> {
-        *own.saves = Saves::new(head, Good::new(context), context.settings.every);
+        let is_rolled_back = head != own.saves.version;
+        let good = if is_rolled_back { Good::new(context) } else { own.saves.good.continued(context) };
+        *own.saves = Saves::new(head, good, context.settings.every);
         Self::with(context, own, here)
     }
 

@@ -61,6 +61,12 @@ impl Good {
         Self { proven, inherited, asked, needs_none: context.settings.capture == Capture::Sync, ..Self::default() }
     }
 
+    /// Works like [`Good::new`], after a task that was given up. The base may be the newest complete version, and the
+    /// mark does not distinguish it from other pins.
+    pub(super) fn continued(&self, context: &Context<'_>) -> Self {
+        Self { base: self.base, ..Self::new(context) }
+    }
+
     /// Returns the newest pinned version that is known to be good, for the mark.
     pub(super) fn known(&self) -> Option<Version> {
         self.proven.max(self.whole.filter(|_| self.unfinished))
