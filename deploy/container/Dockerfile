@@ -1,7 +1,7 @@
 # Image with the Debian package. The build context is the directory that holds the package:
 #
 #   deploy/package/build
-#   docker build -f deploy/container/Dockerfile -t example.com/cairn:0.3.0 target/packages
+#   docker build -f deploy/container/Dockerfile -t example.com/cairn:0.4.0 target/packages
 
 # The base needs a glibc at least as new as the package requires, and a shell for the chart and the manifests.
 ARG BASE=debian:bookworm-slim
