@@ -17,7 +17,7 @@ from ._create import Creation, save
 from ._error import Error, IgnoringSystemErrors, ignoring
 from ._input import to_seconds
 from ._lease import Lease
-from ._patched import PatchedFile
+from ._patched import PatchedFile, may_read_in_place
 from ._program import Program, command, file_operand, pairs
 from ._results import Claimed, Event, Loaded, Saved, Segment, Summary, Version, parse
 
@@ -148,7 +148,7 @@ class Client:
             keep_unsaved: If the save fails, keep the file at `Error.kept`. The newest four of a name stay.
         """
         encoding = _encoding_for(mode, "w", encoding, newline)
-        creation = Creation(self._program, name, _save_flags(options), keep_unsaved)
+        creation = self._creation(name, options, keep_unsaved)
         return creation.file("r+" if encoding else "r+b", encoding, newline)
 
     def create_path(
@@ -161,8 +161,11 @@ class Client:
         """
         if filename is not None and (filename in ("", ".", "..") or os.sep in filename):
             raise ValueError(f"the filename must be the name of a file without a directory, not {filename!r}")
-        creation = Creation(self._program, name, _save_flags(options), keep_unsaved)
+        creation = self._creation(name, options, keep_unsaved)
         return creation.path(filename or os.path.basename(name))
+
+    def _creation(self, name: str, options: SaveOptions, keep_unsaved: bool = True) -> Creation:
+        return Creation(self._program, name, _save_flags(options), keep_unsaved)
 
     @overload
     def open(
@@ -197,8 +200,8 @@ class Client:
         encoding = _encoding_for(mode, "r", encoding, newline)
         # The path is one on the node's machine. On any other, a stranger could create it.
         if spool := _spool.find(self._program):
-            # Without `peek`, the node would write a whole file for a patched copy.
-            loaded, *patched = self._load(name, labels, version=version, peek=True)
+            # Without `peek`, the node writes a whole file for a patched copy.
+            loaded, *patched = self._load(name, labels, version=version, peek=may_read_in_place())
             paths = patched[0]["files"] if patched else [loaded["path"]]
             if all(path and Path(path).is_relative_to(Path(spool).parent) for path in paths):
                 with IgnoringSystemErrors():

@@ -18,10 +18,6 @@ from ._program import Program, command, file_operand
 INLINE_BYTES_MAX = 128 << 10
 
 
-class IncompleteError(Error):
-    """Ends the block of `create` without a save, but keeps the content as a failed save does."""
-
-
 def save(program: Program, name: str, path: str, flags: Mapping[str, object], file: int | None = None) -> Any:
     """Runs `cairn save` and returns its document. A base that the key may not load is ignored, like a missing one."""
     try:
@@ -44,17 +40,21 @@ class Creation:
 
     @contextmanager
     def file(self, mode: str, encoding: str | None, newline: str | None) -> Iterator[IO[Any]]:
-        with closing(FileDraft(self._check("file"))) as draft:
-            try:
-                with draft.writing(mode, encoding, newline) as file:
-                    yield file
-            except IncompleteError:
-                with self._protecting(draft) if draft.is_own else nullcontext():
-                    raise
-            if draft.is_own:
-                with self._protecting(draft):
-                    path = draft.path if os.lseek(draft.reader, 0, os.SEEK_END) > INLINE_BYTES_MAX else None
-                    self._save(file_operand(path) if path else "-", draft.reader)
+        with closing(self.file_draft()) as draft:
+            yield draft.open(mode, encoding, newline)
+            self.commit(draft)
+
+    def file_draft(self) -> FileDraft:
+        """Returns an empty draft, which the caller must close."""
+        return FileDraft(self._check("file"))
+
+    def commit(self, draft: FileDraft) -> None:
+        draft.finish()
+        if draft.is_own:
+            with self._protecting(draft):
+                reader = draft.reader()
+                path = draft.path if os.lseek(reader, 0, os.SEEK_END) > INLINE_BYTES_MAX else None
+                self._save(file_operand(path) if path else "-", reader)
 
     @contextmanager
     def path(self, filename: str) -> Iterator[Path]:

@@ -14,6 +14,7 @@ import shutil
 import stat
 import tempfile
 import time
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -25,7 +26,7 @@ from ._error import Error, IgnoringSystemErrors, log
 
 #: Unsaved drafts that are kept for each name and user. A loop that retries must not fill the disk of the node.
 KEPT_MAX = 4
-#: The start of the name of a `PathDraft`'s directory.
+#: The start of the name of a directory of drafts.
 _DIRECTORY_PREFIX = "cairnstore-draft-"
 
 
@@ -47,22 +48,26 @@ class Draft(ABC):
         try:
             yield
         except BaseException as failure:
-            identity = hashlib.sha256(f"{os.geteuid()} {name}".encode()).hexdigest()[:12]
-            prefix = f"unsaved-{name.replace('/', '-')[-64:]}-{identity}-"
-            try:
-                kept = self._keep(Path(self._folder, f"{prefix}{time.time_ns():x}-{os.getpid()}"))
-            except OSError as error:
-                log.error("cannot keep the unsaved content of %s: %s", name, error)
-                kept = None
-            if kept and isinstance(failure, Error):
-                failure.kept = kept
-                failure.hint += f"; the content is kept at {kept}: pass that path to save(), or remove it"
-            if kept:
-                is_refused = isinstance(failure, Error) and failure.outcome == "none"
-                result = "has failed" if is_refused else "was cut short, and may still take effect"
-                log.warning("the save of %s %s; its content is kept at %s", name, result, kept)
-                _remove_oldest(Path(self._folder), prefix, kept)
+            self.keep(name, failure)
             raise
+
+    def keep(self, name: str, failure: BaseException) -> None:
+        """Moves the content to a lasting path, and reports that path in the log and in `failure`."""
+        identity = hashlib.sha256(f"{os.geteuid()} {name}".encode()).hexdigest()[:12]
+        prefix = f"unsaved-{name.replace('/', '-')[-64:]}-{identity}-"
+        try:
+            kept = self._keep(Path(self._folder, f"{prefix}{time.time_ns():x}-{os.getpid()}"))
+        except OSError as error:
+            log.error("cannot keep the unsaved content of %s: %s", name, error)
+            kept = None
+        if kept and isinstance(failure, Error):
+            failure.kept = kept
+            failure.hint += f"; the content is kept at {kept}: pass that path to save(), or remove it"
+        if kept:
+            is_refused = isinstance(failure, Error) and failure.outcome == "none"
+            result = "has failed" if is_refused else "was cut short, and may still take effect"
+            log.warning("the save of %s %s; its content is kept at %s", name, result, kept)
+            _remove_oldest(Path(self._folder), prefix, kept)
 
     @abstractmethod
     def _keep(self, place: Path) -> Path | None:
@@ -72,59 +77,105 @@ class Draft(ABC):
 class FileDraft(Draft):
     """A file that the application receives open. It vanishes if the process is killed.
 
+    Like a local file, it takes one descriptor. That descriptor also holds its lock.
+
     Attributes:
         path: The file's path. `None` if it has no name.
-        reader: A descriptor for reading. It holds the lock, because a file with a writer cannot become a node's copy.
     """
 
     def __init__(self, spool: str | None) -> None:
         super().__init__(spool)
-        writer, self.path = _spool.new_file(spool) if spool else _new_temporary_file(self._folder)
-        self._writer: int | None = writer
-        try:
-            self.reader = os.open(self.path or f"/proc/self/fd/{writer}", os.O_RDONLY)
-        except BaseException:
-            os.close(writer)
-            raise
-        _lock(self.reader)
+        descriptor, self.path = _spool.new_file(spool) if spool else _new_temporary_file(self._folder)
+        _lock(descriptor)
+        self._descriptor: int | None = descriptor
+        self._file: IO[Any] | None = None
+        self._directory: _SharedDirectory | None = None
 
-    @contextmanager
-    def writing(self, mode: str, encoding: str | None, newline: str | None) -> Iterator[IO[Any]]:
-        """Yields the application's file object, which it may close."""
-        assert self._writer is not None
-        with open(self._writer, mode, encoding=encoding, newline=newline, closefd=False) as file:
-            try:
-                yield file
-            finally:
-                if not self.is_own:
-                    # The child has a copy of its parent's buffer, which must not be written twice.
-                    with open(os.devnull, "r+b") as null:
-                        os.dup2(null.fileno(), self._writer, inheritable=False)
-        self._close_writer()
+    def open(self, mode: str, encoding: str | None = None, newline: str | None = None) -> IO[Any]:
+        """Returns the application's file object, which it may close."""
+        assert self._descriptor is not None
+        self._file = os.fdopen(self._descriptor, mode, encoding=encoding, newline=newline, closefd=False)
+        return self._file
+
+    def finish(self) -> None:
+        """Writes out and closes the application's file object."""
+        file, self._file = self._file, None
+        if file is None or self._descriptor is None:
+            return
+        if not self.is_own:
+            # The child has a copy of its parent's buffer, which must not be written twice.
+            with open(os.devnull, "r+b") as null:
+                os.dup2(null.fileno(), self._descriptor, inheritable=False)
+        file.close()
+
+    def reader(self) -> int:
+        """Reopens the finished file for reading, because a file with a writer cannot become a node's copy."""
+        reader = os.open(self._source(), os.O_RDONLY)
+        _lock(reader)
+        self._replace_descriptor(reader)
+        return reader
+
+    def defer(self) -> None:
+        """Lets the finished file wait for its save without a descriptor."""
+        self._directory = _shared_directory(self._folder)
+        place = self._directory.path / os.urandom(16).hex()
+        self._move(place)
+        self.path = str(place)
+        self._replace_descriptor(None)
 
     def close(self) -> None:
+        with suppress(OSError, ValueError):
+            self.finish()
         if self.path and self.is_own:
             with suppress(FileNotFoundError):
                 os.unlink(self.path)
-        os.close(self.reader)
-        self._close_writer()
+        self._replace_descriptor(None)
+        self._directory = None
 
-    def _close_writer(self) -> None:
-        writer, self._writer = self._writer, None
-        if writer is not None:
-            os.close(writer)
+    def _source(self) -> str:
+        return self.path or f"/proc/self/fd/{self._descriptor}"
 
-    def _keep(self, place: Path) -> Path | None:
-        if os.fstat(self.reader).st_size == 0:
-            return None
+    def _replace_descriptor(self, new: int | None) -> None:
+        old, self._descriptor = self._descriptor, new
+        if old is not None:
+            os.close(old)
+
+    def _move(self, place: Path) -> None:
         if self.path:
             os.rename(self.path, place)
         else:
-            os.fchmod(self.reader, 0o600)
             # Python follows the link in /proc only if it gets a descriptor, which the kernel then ignores.
-            os.link(f"/proc/self/fd/{self.reader}", place, src_dir_fd=self.reader)
+            os.link(self._source(), place, src_dir_fd=self._descriptor)
+
+    def _keep(self, place: Path) -> Path | None:
+        if os.stat(self._source()).st_size == 0:
+            return None
+        if not self.path or self._directory:
+            os.chmod(self._source(), 0o600)
+        self._move(place)
         _unshare(place)
         return place
+
+
+class _SharedDirectory:
+    """A directory like that of a `PathDraft`, whose one lock protects all deferred drafts of a process."""
+
+    def __init__(self, folder: str) -> None:
+        self.path, self._descriptor = _new_directory(folder)
+
+    def __del__(self) -> None:
+        if hasattr(self, "path"):
+            with IgnoringSystemErrors():
+                self.path.rmdir()
+            os.close(self._descriptor)
+
+
+_shared_directories: weakref.WeakValueDictionary[str, _SharedDirectory] = weakref.WeakValueDictionary()
+os.register_at_fork(after_in_child=_shared_directories.clear)
+
+
+def _shared_directory(folder: str) -> _SharedDirectory:
+    return _shared_directories.get(folder) or _shared_directories.setdefault(folder, _SharedDirectory(folder))
 
 
 class PathDraft(Draft):
@@ -135,10 +186,7 @@ class PathDraft(Draft):
 
     def __init__(self, spool: str | None, filename: str) -> None:
         super().__init__(spool)
-        _remove_abandoned(self._folder)
-        self._directory = Path(tempfile.mkdtemp(prefix=_DIRECTORY_PREFIX, dir=self._folder))
-        self._descriptor = os.open(self._directory, os.O_RDONLY)
-        _lock(self._descriptor)
+        self._directory, self._descriptor = _new_directory(self._folder)
         self.path = self._directory / filename
 
     def check(self) -> None:
@@ -167,6 +215,15 @@ class PathDraft(Draft):
         kept = place / found[0] if len(found) == 1 else place
         _unshare(kept)
         return kept
+
+
+def _new_directory(folder: str) -> tuple[Path, int]:
+    """Creates a directory for drafts. Returns its path, and the descriptor that holds its lock."""
+    _remove_abandoned(folder)
+    directory = Path(tempfile.mkdtemp(prefix=_DIRECTORY_PREFIX, dir=folder))
+    descriptor = os.open(directory, os.O_RDONLY)
+    _lock(descriptor)
+    return directory, descriptor
 
 
 def _new_temporary_file(folder: str) -> tuple[int, str | None]:

@@ -6,6 +6,7 @@ import errno
 import io
 import os
 import tempfile
+import weakref
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -17,6 +18,14 @@ if TYPE_CHECKING:
 
 #: Bytes of a hole that one read returns, at most.
 _ZEROS_MAX = 1 << 20
+#: Number of files that are read in place at one time. Each takes more descriptors than a plain file.
+IN_PLACE_MAX = 8
+
+_in_place: weakref.WeakSet[PatchedFile] = weakref.WeakSet()
+
+
+def may_read_in_place() -> bool:
+    return len(_in_place) < IN_PLACE_MAX
 
 
 class PatchedFile(io.RawIOBase):
@@ -40,6 +49,7 @@ class PatchedFile(io.RawIOBase):
         self._position = 0
         self._spool = spool
         self._plain: io.FileIO | None = None
+        _in_place.add(self)
 
     @property
     def name(self) -> str:
@@ -98,6 +108,7 @@ class PatchedFile(io.RawIOBase):
             reader.detach()
 
     def close(self) -> None:
+        _in_place.discard(self)
         self._opened.close()
         super().close()
 

@@ -9,28 +9,25 @@ checkpoint of several files.
 
 from __future__ import annotations
 
-import atexit
 import errno
 import io
 import os
 import posixpath
 import shutil
-import sys
-import weakref
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
 from datetime import datetime
-from typing import Any, BinaryIO
+from typing import Any
 
 from fsspec import AbstractFileSystem
+from fsspec.transaction import Transaction
 
 from . import _lightning_last
 from ._client import Ack, Client, SaveOptions
-from ._create import IncompleteError
 from ._error import Error, ignoring
 from ._escape import name_of, path_of
+from ._fsspec_writer import Writer
 from ._program import log
-from ._results import Segment, Summary
+from ._results import Segment, Summary, Version
 
 __all__ = ["CairnFileSystem"]
 
@@ -40,8 +37,42 @@ _NAME_BYTES_MAX = 255
 _COPY_BYTES = 1 << 20
 #: Storage options that libraries pass to any file system. They have no effect here.
 _COMMON_OPTIONS = {"asynchronous", "auto_mkdir", "listings_expiry_time", "loop", "max_paths", "use_listings_cache"}
-#: Exceptions that signal no failure.
-_ORDINARY_ENDS = (GeneratorExit, StopAsyncIteration, StopIteration)
+
+
+class _Transaction(Transaction):
+    """fsspec's own class drops written files if a block is nested, or if the commit of another file fails."""
+
+    def __init__(self, fs: CairnFileSystem) -> None:
+        super().__init__(fs)
+        #: For each open block, the number of files that were written before it.
+        self._blocks: list[int] = []
+
+    def __enter__(self) -> _Transaction:
+        self.start()
+        self._blocks.append(len(self.files))
+        return self
+
+    def __exit__(self, kind: object, *details: object) -> None:
+        earlier = self._blocks.pop()
+        while kind and len(self.files) > earlier:
+            self.files.pop().discard()
+        if not self._blocks:
+            super().__exit__(kind, *details)
+
+    def start(self) -> None:
+        if not self.fs._intrans:
+            super().start()
+
+    def complete(self, commit: bool = True) -> None:
+        try:
+            for file in list(self.files) if commit else []:
+                file.commit()
+        except BaseException:
+            for file in self.files:
+                file.abandon("another file of its transaction has failed")
+            raise
+        finally:
+            super().complete(commit=False)
 
 
 class CairnFileSystem(AbstractFileSystem):
@@ -52,6 +83,7 @@ class CairnFileSystem(AbstractFileSystem):
     """
 
     protocol = "cairn"
+    transaction_type = _Transaction
 
     def __init__(
         self,
@@ -152,16 +184,48 @@ class CairnFileSystem(AbstractFileSystem):
         except IsADirectoryError:
             return
         with source, self.open(path2, "wb") as target:
-            shutil.copyfileobj(source, target, _COPY_BYTES)
+            _fill(target, source)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> None:
         """Copies and then removes. It removes nothing that it has not copied."""
         if self._intrans:
             raise Error("invalid", f"cannot move {path1} in a transaction", "move it after the transaction")
-        before = {path: self.info(path)["version"] for path in self._files(path1, recursive, maxdepth)}
-        self.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error="raise")
-        # A source with a new version was also a target.
-        self._remove([path for path in before if self.info(path)["version"] == before[path]])
+        moves = self._moves(path1, path2, recursive, maxdepth)
+        _check_targets(moves)
+        heads = {source: self._movable_head(source) for source, target in moves if source != target}
+        for source, target in moves:
+            if source != target:
+                with self._read(source) as content, self._open(target, "wb") as copy:
+                    _fill(copy, content)
+        for source in sorted(heads.keys() - {target for _, target in moves}):
+            self._remove_copied(source, heads[source])
+
+    def _moves(self, source: Any, target: Any, recursive: bool, maxdepth: int | None) -> list[tuple[str, str]]:
+        """Returns each file that `mv` selects, with its target."""
+        if isinstance(source, list) and isinstance(target, list):
+            if len(source) != len(target):
+                raise ValueError(f"cannot move {len(source)} paths to {len(target)} targets")
+            moves: list[tuple[str, str]] = []
+            for old, new in zip(self._strip_protocol(source), self._strip_protocol(target)):
+                is_literal = self.isfile(old) and not (recursive and self.isdir(old))
+                moves += [(old, new)] if is_literal else self._moves(old, new, recursive, maxdepth)
+            return moves
+        files = set(self._files(source, recursive, maxdepth))
+        return [pair for pair in _CopyPlan(self, source, target, recursive, maxdepth).pairs if pair[0] in files]
+
+    def _movable_head(self, path: str) -> Version:
+        *older, head = self._client.history(_name(path))
+        if pinned := [version.version for version in older if version.pinned]:
+            message = f"cannot move cairn://{path}, because its pinned version {pinned[0]} would be lost"
+            raise Error("conflict", message, "copy the file, or unpin that version")
+        return head
+
+    def _remove_copied(self, path: str, copied: Version) -> None:
+        with ignoring("not_found"):
+            if self._movable_head(path) == copied:
+                self._client.rm(_name(path))
+            else:
+                log.warning("cairn://%s has changed during its move, and is not removed", path)
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         self._remove(self._files(path, recursive, maxdepth))
@@ -175,6 +239,13 @@ class CairnFileSystem(AbstractFileSystem):
     def rmdir(self, path: str) -> None:
         if self._below(self._strip_protocol(path)):
             raise _os_error(errno.ENOTEMPTY, path)
+
+    def open(self, path: str, *args: Any, **kwargs: Any) -> Any:
+        file = super().open(path, *args, **kwargs)
+        if isinstance(file, io.TextIOWrapper):
+            # The garbage collector may save an unclosed file before it finalises this wrapper.
+            file.reconfigure(write_through=True)
+        return file
 
     def _open(self, path: str, mode: str = "rb", *, autocommit: bool = True, **kwargs: Any) -> Any:
         # Other keywords are hints for caches.
@@ -198,7 +269,7 @@ class CairnFileSystem(AbstractFileSystem):
             return file
         raise self._no_file(path)
 
-    def _write(self, path: str, mode: str, autocommit: bool) -> _Writer:
+    def _write(self, path: str, mode: str, autocommit: bool) -> Writer:
         name = _name(path)
         segment = self._segment(path)
         head = segment.head if segment else 0
@@ -210,12 +281,12 @@ class CairnFileSystem(AbstractFileSystem):
         if mode != "wb":
             options["if_version"] = head
         try:
-            writer = _Writer(path, self._client.create(name, **options), autocommit)
+            writer = Writer(path, self._client._creation(name, options), autocommit)
         except Error as error:
             if error.code != "conflict" or not segment or segment.lease_ms or segment.kind != "file":
                 raise
             self._client.claim(name, if_epoch=segment.epoch)
-            writer = _Writer(path, self._client.create(name, **options), autocommit)
+            writer = Writer(path, self._client._creation(name, options), autocommit)
         if head and mode == "ab":
             try:
                 with self._client.open(name, version=head) as previous:
@@ -253,137 +324,44 @@ class CairnFileSystem(AbstractFileSystem):
         return _os_error(errno.EISDIR if self.isdir(path) else errno.ENOENT, path)
 
 
-class _DiscardedError(Exception):
-    """Ends the block of `create` without a save."""
+class _CopyPlan:
+    """Stands in for the file system in fsspec's `copy`, and records the sources and targets that it chooses."""
+
+    def __init__(self, fs: CairnFileSystem, source: Any, target: Any, recursive: bool, maxdepth: int | None) -> None:
+        self.pairs: list[tuple[str, str]] = []
+        self._fs = fs
+        self._target = target
+        AbstractFileSystem.copy(self, source, target, recursive=recursive, maxdepth=maxdepth, on_error="raise")
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._fs, name)
+
+    def isdir(self, path: str) -> bool:
+        # A source that is both a file and a directory must not be left out.
+        return self._fs.isdir(path) and (path == self._target or not self._fs.isfile(path))
+
+    def cp_file(self, source: str, target: str) -> None:
+        self.pairs.append((self._fs._strip_protocol(source), self._fs._strip_protocol(target)))
 
 
-class _Writer(io.BufferedIOBase):
-    """A file from `create` that is committed when it is closed, or at the end of fsspec's transaction.
-
-    Wrappers for text and compression, `fsspec.open` and `finally` clauses close a file without passing on their
-    exception. `close` therefore sets the file aside if an exception is being handled that is newer than the file.
-    """
-
-    mode = "wb"
-    _pending: AbstractContextManager[BinaryIO] | None = None
-    _autocommit = False
-
-    def __init__(self, path: str, creation: AbstractContextManager[BinaryIO], autocommit: bool) -> None:
-        self.path = path
-        self._older_exceptions = [_uncaught_exception(), *_handled_exceptions()]
-        self._file = creation.__enter__()
-        self._pending = creation
-        self._autocommit = autocommit
-        _writers.add(self)
-
-    def writable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def write(self, data: Any) -> int:
-        try:
-            return self._file.write(data)
-        except OSError:
-            # The caller's clean-up closes the file, which must not commit a part of it.
-            self.discard()
-            raise
-
-    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        return self._file.seek(offset, whence)
-
-    def tell(self) -> int:
-        return self._file.tell()
-
-    def truncate(self, size: int | None = None) -> int:
-        return self._file.truncate(size)
-
-    def fileno(self) -> int:
-        # Without a descriptor to sync, torch syncs all file systems of the machine.
-        return self._file.fileno()
-
-    def flush(self) -> None:
-        if self._pending:
-            self._file.flush()
-
-    def close(self) -> None:
-        if self.closed:
-            return
-        try:
-            self.abandon_after(sys.exc_info()[1])
-            if self._autocommit:
-                self.commit()
-        finally:
-            super().close()
-
-    def commit(self) -> None:
-        self._end(None)
-
-    def discard(self) -> None:
-        self._end(_DiscardedError())
-
-    def abandon_after(self, exception: BaseException | None) -> None:
-        """Keeps the content as that of a failed save, if this exception may have interrupted its writer."""
-        if not self._pending or exception is None or isinstance(exception, _ORDINARY_ENDS):
-            return
-        if not any(exception is older for older in self._older_exceptions):
-            message = f"cairn://{self.path} is not saved, because it may be incomplete after {exception!r}"
-            log.warning("%s", message)
-            self._end(IncompleteError("interrupted", message, "close a complete file outside the exception's handler"))
-
-    def _end(self, error: Exception | None) -> None:
-        """Ends the block of `create`."""
-        if creation := self._pending:
-            self._pending = None
-            self._older_exceptions.clear()
-            creation.__exit__(type(error) if error else None, error, None)
-
-    def _dealloc_warn(self, _source: object) -> None:
-        """Reports a file that was not closed. The finaliser of a text wrapper calls this too, before it closes."""
-        self.abandon_after(sys.exc_info()[1])
-        self.abandon_after(_uncaught_exception())
-        if self._pending and self._autocommit:
-            log.warning("cairn://%s was not closed, and may be incomplete; write it in a `with` block", self.path)
-
-    def __del__(self) -> None:
-        # The inherited method hides a failure.
-        try:
-            self._dealloc_warn(self)
-            self.close()
-        except (Error, OSError) as error:
-            log.error("cannot save cairn://%s, which was not closed: %s", self.path, error)
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind:
-            self.discard()
-        self.close()
+def _check_targets(moves: list[tuple[str, str]]) -> None:
+    """Raises if these moves, in their order, would overwrite one of the files that they move."""
+    written: dict[str, str] = {}
+    for source, target in moves:
+        for path in (source, target):
+            if written.get(path, source) != source:
+                message = f"cannot move both {written[path]} and {source}: one would overwrite the other at {path}"
+                raise Error("invalid", message, "give each file a target of its own")
+        written[target] = source
 
 
-_writers: weakref.WeakSet[_Writer] = weakref.WeakSet()
-# A child neither saves nor discards the files of its parent.
-os.register_at_fork(after_in_child=_writers.clear)
-
-
-@atexit.register
-def _abandon_after_crash() -> None:
-    """Abandons the files that an uncaught exception has left open. Python forgets it before it finalises them."""
-    for writer in list(_writers):
-        writer.abandon_after(_uncaught_exception())
-
-
-def _uncaught_exception() -> BaseException | None:
-    return getattr(sys, "last_value", None)
-
-
-def _handled_exceptions() -> list[BaseException]:
-    """Returns the exception that is being handled, and those during whose handling it was raised."""
-    chain: dict[int, BaseException] = {}
-    exception = sys.exc_info()[1]
-    while exception is not None and id(exception) not in chain:
-        chain[id(exception)] = exception
-        exception = exception.__context__
-    return list(chain.values())
+def _fill(target: Writer, source: Any) -> None:
+    """Copies a file. A part of it is not worth keeping."""
+    try:
+        shutil.copyfileobj(source, target, _COPY_BYTES)
+    except BaseException:
+        target.discard()
+        raise
 
 
 def _name(path: str) -> str:
