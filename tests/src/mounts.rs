@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::peer::Peer;
-use crate::skipped;
+use crate::{Run, skipped};
 
 /// A mount, which is unmounted when dropped.
 pub struct Mount {
@@ -31,20 +31,33 @@ impl Mount {
         Some(mounted)
     }
 
-    /// Mounts a new XFS file system, which can share space between files. Its image is a sparse file beside `at`.
+    /// Mounts a new XFS file system, which can share space between files.
     pub fn xfs(at: &Path) -> Option<Self> {
+        Self::formatted(at, "mkfs.xfs", &["-m", "reflink=1"])
+    }
+
+    /// Mounts a new file system that the program `mkfs` creates. Its image is a sparse file beside `at`.
+    pub fn formatted(at: &Path, mkfs: &str, options: &[&str]) -> Option<Self> {
+        let mut mkfs = Peer::command(mkfs)?;
         let image = at.with_extension("image");
         std::fs::create_dir_all(at).expect("the mount point can be created");
         // The smallest size that mkfs.xfs accepts is 300 MB.
         std::fs::File::create(&image).and_then(|file| file.set_len(512 << 20)).expect("the image can be created");
-        let made = Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1"]).arg(&image).output();
-        if !made.as_ref().is_ok_and(|made| made.status.success()) {
-            skipped(format_args!("cannot run mkfs.xfs (apt-get install xfsprogs): {made:?}"));
-            return None;
-        }
+        Run::of(mkfs.arg("-q").args(options).arg(&image)).expect(0);
         let mounted = mount(&["-o".as_ref(), "loop".as_ref(), image.as_os_str()], at, None);
         std::fs::remove_file(&image).expect("the image can be removed");
         mounted
+    }
+
+    /// Mounts an overlay of `lower`, whose changes go below `top`. Its inode numbers can change.
+    pub fn overlay(lower: &Path, top: &Path, at: &Path) -> Option<Self> {
+        let [upper, work] = ["upper", "work"].map(|name| top.join(name));
+        for dir in [&upper, &work, at] {
+            std::fs::create_dir_all(dir).expect("the directory can be created");
+        }
+        let layers = format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
+        let options = format!("xino=off,index=off,redirect_dir=on,{layers}");
+        mount(&["-t", "overlay", "-o", &options, "overlay"].map(OsStr::new), at, None)
     }
 
     /// Mounts over the file `at` so that reading it fails with EIO, like a bad sector.
@@ -86,6 +99,12 @@ pub fn can_use_fuse() -> bool {
 pub fn count(at: &Path) -> usize {
     let table = std::fs::read_to_string("/proc/self/mounts").expect("the table of mounts");
     table.lines().filter(|line| line.split(' ').nth(1).map(Path::new) == Some(at)).count()
+}
+
+/// Drops the unused cached names and inodes of the one file system that is mounted at `at`, as memory pressure does.
+pub fn forget_inodes(at: &Path) {
+    let remount = ["--internal-only", "--options-mode", "ignore", "-o", "remount"];
+    Run::of(Command::new("mount").args(remount).arg(at)).expect(0);
 }
 
 /// Unmounts everything at `at`, such as the mount of a killed agent.

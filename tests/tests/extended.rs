@@ -9,4 +9,5 @@ mod compat;
 mod external;
 mod global;
 mod manual;
+mod reftest;
 mod scale;
