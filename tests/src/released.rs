@@ -10,6 +10,7 @@ use std::process::Command;
 use std::slice;
 use std::sync::LazyLock;
 
+use cairn_store::level::Level;
 use serde_json::Value;
 
 use crate::skip::skipped;
@@ -29,8 +30,10 @@ pub struct Release {
 pub const V0_1_0: Release = Release { version: "0.1.0", level: 2, has_keys: false };
 /// Release 0.2.0.
 pub const V0_2_0: Release = Release { version: "0.2.0", level: 3, has_keys: true };
+/// Release 0.3.0.
+pub const V0_3_0: Release = Release { version: "0.3.0", level: 4, has_keys: true };
 /// All releases, oldest first.
-pub const RELEASES: [Release; 2] = [V0_1_0, V0_2_0];
+pub const RELEASES: [Release; 3] = [V0_1_0, V0_2_0, V0_3_0];
 
 static KEYS: LazyLock<Vec<(Release, String)>> = LazyLock::new(|| list("json.txt"));
 
@@ -40,6 +43,7 @@ macro_rules! test_each_release {
     ($($test:ident),+ $(,)?) => {
         $crate::test_each_release!(of_0_1_0 = V0_1_0: $($test),+);
         $crate::test_each_release!(of_0_2_0 = V0_2_0: $($test),+);
+        $crate::test_each_release!(of_0_3_0 = V0_3_0: $($test),+);
     };
     ($module:ident = $release:ident: $($test:ident),+) => {
         mod $module {
@@ -52,6 +56,11 @@ macro_rules! test_each_release {
 }
 
 impl Release {
+    /// Returns whether the release has the features of a level.
+    pub fn supports(self, level: Level) -> bool {
+        Level(self.level) >= level
+    }
+
     /// Returns the path of an executable. If it is missing, reports the test as skipped and returns `None`.
     pub fn program(self, name: &str) -> Option<PathBuf> {
         let folder = std::env::var_os("CAIRN_RELEASED").map(PathBuf::from);

@@ -10,7 +10,9 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).parents[1] / "src/cairnstore"
 RELEASED = Path(__file__).parents[3] / "tests/released"
-MODULES = {"cairnstore": "__init__", "cairnstore.sharded": "sharded", "cairnstore.torch": "torch"}
+# The modules that need another package.
+INTEGRATIONS = {f"cairnstore.{file}": file for file in ("fsspec", "lightning", "torch", "transformers")}
+MODULES = {"cairnstore": "__init__", "cairnstore.sharded": "sharded", **INTEGRATIONS}
 SPECIAL_METHODS = {"__init__", "__enter__", "__exit__"}
 
 
@@ -74,8 +76,8 @@ def interface():
             else:
                 # A method of the default client.
                 found[f"{module}.{name}"] = members(defined["Client"])[node.attr]
-    # Only `Client.lease` creates a lease.
-    del found["cairnstore.Lease.__init__"]
+    # Only `Client.lease` creates a lease, and only `local` a node.
+    del found["cairnstore.Lease.__init__"], found["cairnstore.LocalNode.__init__"]
     return found
 
 
@@ -142,7 +144,7 @@ def test_every_released_name_keeps_its_signature():
 def test_every_released_name_can_be_imported():
     for name, _ in released():
         module, _, attribute = name.rpartition(".")
-        if module in MODULES and module != "cairnstore.torch":
+        if module in MODULES and module not in INTEGRATIONS:
             assert hasattr(importlib.import_module(module), attribute), name
 
 

@@ -10,14 +10,13 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use cairn_tests::http::request;
+use cairn_tests::agent::{Agent, words};
+use cairn_tests::http::{self, request};
 use cairn_tests::released::{assert_keys, list};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, Shared, bins, files, prepared, store};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use cairn_tests::probe::until_status;
 
 static CLUSTER: Shared = Shared::by(|| store::with_folder(3, 1, &[], &[]));
 
@@ -79,6 +78,7 @@ fn every_command_prints_its_keys() {
         "move pins/a --to n2",
         "rm pins/a --version 1 --yes",
         "spool",
+        "apps",
         "key new pins --on pins --for 1h",
         "key renew pins",
         "key ls",
@@ -127,6 +127,7 @@ fn every_command_of_the_daemon_prints_its_keys() {
     cluster.crash_all();
     let tier = store::url_of(&store::folder(&cluster));
     run(&format!("cairnd fsck -o json --dir ../n1 --global={tier}"));
+    run("cairnd export pins/a -o json --dir ../n1 --out exported");
     run("cairn cluster recover -o json --config ../n1/cairnd.toml --dry-run");
     let recovered = run("cairnd recover -o json --config ../n1/cairnd.toml --yes");
 
@@ -247,7 +248,11 @@ fn every_route_and_metric_series_exists() {
     files::random(&cluster.scratch(), "http", 10, 1);
     cairn(&cluster, "save pins/http http").expect(0);
     cairn(&cluster, "claim pins/http --lease 1h").expect(0);
-    let metrics = until_status(&cluster, "n1", "/metrics", 200);
+    let state = cluster.scratch().join("app");
+    let options = ["--capture", "pause", "--every", "1s", "--health", "true", "--health-every", "1s"];
+    let script = r#"exec 3> "$CAIRN_STATE"; echo 1 >&3; exec sleep 600"#;
+    let mut agent = Agent::start(cluster.command("n1", words("pins/app", &state, &options, script)));
+    agent.until("saved");
     for (release, item) in list("http.txt") {
         if item.starts_with('/') {
             // The status page and its routes check the name of the host.
@@ -255,8 +260,10 @@ fn every_route_and_metric_series_exists() {
             until(&format!("{item} of {release} returns 200"), || get().filter(|(status, _)| *status == 200));
         } else {
             let ends = |rest: &str| rest.starts_with([' ', '=']);
-            let found = metrics.lines().any(|line| line.strip_prefix(&item).is_some_and(ends));
-            assert!(found, "{release} had {item}: {metrics}");
+            until(&format!("the metrics have {item} of {release}"), || {
+                let (_, metrics) = http::get(&cluster.node("n1").http, "/metrics").ok()?;
+                metrics.lines().any(|line| line.strip_prefix(&item).is_some_and(ends)).then_some(())
+            });
         }
     }
 }
@@ -273,5 +280,25 @@ fn every_key_of_the_configuration_has_its_default() {
         let key =
             keys.iter().find(|key| key["key"] == name).unwrap_or_else(|| panic!("{release} had the key {name}"));
         assert!(default.is_empty() || key["value"] == default, "{release} had {item}: {key}");
+    }
+}
+
+/// Returns each line of a YAML file, preceded by the keys under which it is nested.
+fn nested_lines(yaml: &str) -> Vec<String> {
+    let mut path = Vec::new();
+    let lines = yaml.lines().filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'));
+    let nested = lines.map(|line| {
+        path.truncate((line.len() - line.trim_start().len()) / 2);
+        path.push(line.trim());
+        path.join(" ")
+    });
+    nested.collect()
+}
+
+#[test]
+fn every_value_of_the_chart_has_its_default() {
+    let values = nested_lines(include_str!("../../../deploy/helm/cairn/values.yaml"));
+    for value in nested_lines(include_str!("../../released/0.3.0/values.yaml")) {
+        assert!(values.contains(&value), "0.3.0 had the value {value}");
     }
 }

@@ -3,7 +3,10 @@
 //!
 //! `tests/released/VERSION/data.tar` contains all three as that release wrote them: `n1` (the data directory), `backup`
 //! and `tier` (global storage). From 0.2.0 on, the cluster is closed, `web.key` is the key of a client, and the only
-//! copy of one version is in the journal. [`data_dir`](crate::compat::data_dir) tests further data directories.
+//! copy of one version is in the journal. [`patched`] describes what 0.3.0 has added.
+//! [`data_dir`](crate::compat::data_dir) tests further data directories.
+
+mod patched;
 
 use std::fs::{self, File, Permissions};
 use std::os::fd::OwnedFd;
@@ -12,6 +15,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use cairn_client::files::tree::{pack, unpack};
+use cairn_store::level::Level;
 use cairn_tests::released::Release;
 use cairn_tests::store::{self, Tiered};
 use cairn_tests::{Cluster, Run, files, prepared, run, test_each_release};
@@ -53,13 +57,15 @@ fn write_fixture(release: Release) {
     run("claim old/leased --lease 1h");
     run("retain old/pinned --daily 7");
     fs::write(left.path().join("web.key"), run("key new web --on old")["key"].as_str().unwrap()).unwrap();
+    patched::save_image(&cluster, &cairn);
     run("meta backup backup");
+    patched::begin_stack(&cluster);
 
     cluster.until_journals_are_empty();
     let (name, seed, size) = JOURNALLED;
     files::random(&scratch, "bytes", size, seed);
     let saved = run(&format!("save {name} bytes --replicas 0 --archive never"));
-    cluster.kill("n1");
+    patched::add_note_and_kill(&cluster);
     assert!(!cluster.journal("n1").is_empty());
     // The files of a copy in the journal are not synced, so a power cut can lose them.
     let copy = cluster.copy_on("n1", saved["digest"].as_str().unwrap()).unwrap();
@@ -137,6 +143,11 @@ fn data_directory_and_global_storage_open(release: Release) {
         assert_details(&cluster);
         assert_closed_and_journalled(&cluster);
     }
+    if release.supports(Level::PATCHES) {
+        patched::assert_image(&cluster, &[]);
+        patched::assert_image(&cluster, &["--from", "global"]);
+        patched::assert_stack(&cluster);
+    }
 
     let leased = cluster.show("n1", "old/leased");
     assert_eq!((&leased["owner"], &leased["epoch"]), (&json!("n1"), &json!(2)), "{leased}");
@@ -159,10 +170,14 @@ fn new_cluster_restores_a_backup(release: Release) {
     let cluster = Tiered { nodes: 1, storage: 0, ..Tiered::at(&url) }.start_in(dir);
     store::until_reached(&cluster, "n1", 1);
     let inspected = Run::of(cluster.command("n1", ["meta", "inspect"]).arg(&backup)).expect(0).json();
-    assert_eq!(inspected["segments"], 2, "{inspected}");
+    let has_image = release.supports(Level::PATCHES);
+    assert_eq!(inspected["segments"], 2 + u8::from(has_image), "{inspected}");
     Run::of(cluster.command("n1", ["meta", "restore", "--yes"]).arg(&backup)).expect(0);
     assert_loaded(&cluster, &[]);
     if release.has_keys {
         assert_details(&cluster);
+    }
+    if has_image {
+        patched::assert_image(&cluster, &[]);
     }
 }

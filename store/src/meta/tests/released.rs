@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::callers::closed_logs;
 use super::script;
 use crate::digest::Digest;
+use crate::level::Level;
 use crate::meta::apply::Position;
 use crate::meta::command::{Command, Entry};
 use crate::meta::state::State;
@@ -18,7 +19,7 @@ use crate::record;
 
 const KIND: record::Kind = record::Kind { tag: *b"HIST", version: 1 };
 /// The releases, and the number of histories of each.
-const RELEASES: [(&str, usize); 2] = [("0.1.0", 40), ("0.2.0", 71)];
+const RELEASES: [(&str, usize); 3] = [("0.1.0", 40), ("0.2.0", 71), ("0.3.0", 79)];
 /// Number of random histories that a release records.
 const RANDOM_HISTORIES: usize = 40;
 /// Shortest random history that is recorded, in entries.
@@ -78,9 +79,17 @@ fn recorded() -> Vec<u8> {
     let mut runner = TestRunner::deterministic();
     let logs = std::iter::repeat_with(|| closed_logs().new_tree(&mut runner).unwrap().current());
     let long = logs.filter(|log| log.len() >= ENTRIES_MIN).take(RANDOM_HISTORIES);
-    let random = long.map(|log| log.into_iter().map(|(at, entry)| (at.term, entry)).collect());
+    let random = long.map(|log| log.into_iter().map(|(at, entry)| (at.term, at_newest_level(entry))).collect());
     let raises =
         |log: &Vec<(u64, Entry)>| log.iter().any(|(_, entry)| matches!(entry.command, Command::Raise { .. }));
     let scripted = script::logs().into_iter().filter(raises);
     random.chain(scripted).flat_map(|entries| record::encode(KIND, &History::of(entries)).unwrap()).collect()
+}
+
+/// Makes a raise lead to the level of this build.
+fn at_newest_level(mut entry: Entry) -> Entry {
+    if let Command::Raise { level, .. } = &mut entry.command {
+        *level = Level::NEWEST;
+    }
+    entry
 }

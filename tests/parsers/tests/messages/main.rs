@@ -17,6 +17,9 @@ use std::path::{Path, PathBuf};
 
 use bincode::Options;
 use cairn_client::protocol::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
+use cairn_client::protocol::wire::patches::{
+    Changes, PatchAnswer, PatchPull, PatchPush, RangePushAfter, SmallPatchPush,
+};
 use cairn_client::protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, SmallPull, SmallPush, Written,
 };
@@ -27,11 +30,12 @@ use cairn_client::protocol::wire::{
 };
 use cairn_node::raft::message::{SnapshotHeader, SnapshotReply};
 use cairn_node::raft::rpc::{PeerRequest, PeerResponse};
+use cairn_store::patch::{Edit, Patch};
 use futures::executor::block_on;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
+const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 
 /// Internal types whose name in the released `Debug` text is another one. The name is not sent.
 const RENAMED: [(&str, &str); 1] = [("GlobalReport", "TierWord")];
@@ -153,11 +157,17 @@ fn snapshot_frames_match_the_released_bytes() {
     assert_round_trip::<Result<SnapshotReply, String>>("snapshot-reply.bin");
 }
 
+/// The sampler cannot generate valid edits.
+fn changes_with_edits() -> Changes {
+    Changes::Known(Patch::checked(9000, vec![Edit::data(1..300), Edit::hole(4096..8192)]).unwrap())
+}
+
 macro_rules! frames {
     ($($body:ident),*) => {
         #[test]
         fn frames_match_the_released_bytes() {
-            let write = || [$(sample::samples::<$body>().iter().map(frame).collect::<Vec<_>>()),*].concat();
+            let sampled = || [$(sample::samples::<$body>().iter().map(frame).collect::<Vec<_>>()),*].concat();
+            let write = || [sampled(), vec![frame(&changes_with_edits())]].concat();
             let again = |name: &str, bytes: &[u8]| match name {
                 $(stringify!($body) => framed_again::<$body>(bytes),)*
                 _ => panic!("unknown frame {name}"),
@@ -169,5 +179,6 @@ macro_rules! frames {
 frames! {
     Greeting, Welcome, Push, PushAnswer, Sealed, PushDone, Pull, PullAnswer, AskBackup, BackupAnswer, AskWholeBackup,
     RangesSupported, RangePush, RangePull, HoleList, Ask, Checksums, Follow, Written, SmallPush, SmallPull,
-    Upload, UploadAnswer, UploadEnd, UploadDone, Hold
+    Upload, UploadAnswer, UploadEnd, UploadDone, Hold,
+    PatchPush, PatchAnswer, PatchPull, Changes, RangePushAfter, SmallPatchPush
 }
