@@ -5,6 +5,7 @@
 //! | 2 | 0.1.0 | all of that release |
 //! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies; rules, orders and labels of versions |
 //! | 4 | 0.3.0 | version 3 of `node.toml`; patches, on disk and between members; measured space; retention during an upload; applications; retention when its rules change; a bound on removed segments; a directory as the first version of any name |
+//! | 5 | 0.4.0 | version 4 of `node.toml` |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -24,6 +25,8 @@ impl Level {
     pub const FIRST: Self = Self(2);
     /// The level of release 0.2.0.
     pub const SECOND: Self = Self(3);
+    /// The level of release 0.3.0.
+    pub const THIRD: Self = Self(4);
     /// The level from which a cluster has keys.
     pub const KEYS: Self = Self(3);
     /// The level from which a version that is a single file has attributes.
@@ -43,7 +46,7 @@ impl Level {
     /// The level from which an answer to the order for a rollback needs the right to save.
     pub const ROLLBACK_RIGHTS: Self = Self(4);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
 
     /// Returns the highest level that a release supports. Newer releases are assumed to support the same as this
     /// build.
@@ -52,6 +55,7 @@ impl Level {
         match (numbers.next().flatten(), numbers.next().flatten()) {
             (Some(0), Some(..=1)) => Self::FIRST,
             (Some(0), Some(2)) => Self::SECOND,
+            (Some(0), Some(3)) => Self::THIRD,
             _ => Self::NEWEST,
         }
     }
@@ -62,6 +66,7 @@ impl Level {
             Self(..=2) => "0.1.0",
             Self(3) => "0.2.0",
             Self(4) => "0.3.0",
+            Self(5) => "0.4.0",
             _ => "a later release",
         }
     }
@@ -86,8 +91,8 @@ mod tests {
 
     #[test]
     fn programs_support_the_levels_of_their_release() {
-        let released = [("0.1.0", 2), ("0.1.7", 2), ("0.2.0", 3), ("0.2.9", 3)];
-        for (version, level) in released.into_iter().chain([("0.3.0-rc.1", 4), ("1.2.0", 4), ("", 4)]) {
+        let released = [("0.1.0", 2), ("0.1.7", 2), ("0.2.0", 3), ("0.2.9", 3), ("0.3.0", 4)];
+        for (version, level) in released.into_iter().chain([("0.4.0-rc.1", 5), ("1.2.0", 5), ("", 5)]) {
             assert_eq!(Level::of_program(version), Level(level), "{version}");
         }
         assert_eq!(Level::of_program(env!("CARGO_PKG_VERSION")), Level::NEWEST);

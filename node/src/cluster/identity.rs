@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Newest version of the file that this build reads. All versions have the same fields. Each level has its own
 /// version, which keeps older releases from opening a data directory whose log or snapshot they cannot read.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 /// The version that every release reads.
 const FIRST_VERSION: u32 = 1;
 
@@ -85,6 +85,7 @@ fn version_at(level: Level) -> u32 {
     match level {
         Level(..=2) => FIRST_VERSION,
         Level(3) => 2,
+        Level(4) => 3,
         _ => VERSION,
     }
 }
@@ -110,7 +111,7 @@ mod tests {
         let text = identity().to_toml().unwrap();
         assert_eq!(text, include_str!("../../fixtures/node-v1.toml"), "a change needs a new version");
         assert_eq!(Identity::from_toml(&text).unwrap(), identity());
-        for (level, version) in [(3, "version = 2"), (4, "version = 3")] {
+        for (level, version) in [(3, "version = 2"), (4, "version = 3"), (5, "version = 4")] {
             let raised = identity().to_toml_at(Level(level)).unwrap();
             assert_eq!(raised, text.replace("version = 1", version));
             assert_eq!(Identity::from_toml(&raised).unwrap(), identity());
@@ -119,9 +120,9 @@ mod tests {
 
     #[test]
     fn file_has_the_version_of_its_level_and_of_lower_ones() {
-        for written in 2..=4 {
+        for written in 2..=5 {
             let text = identity().to_toml_at(Level(written)).unwrap();
-            for level in 2..=4 {
+            for level in 2..=5 {
                 assert_eq!(has_version_of(&text, Level(level)), level <= written, "{text} at level {level}");
             }
         }
@@ -132,8 +133,8 @@ mod tests {
         let text = identity().to_toml().unwrap();
         let edited = text.replace("node = 3", "node = 4");
         assert!(matches!(Identity::from_toml(&edited), Err(IdentityError::Checksum)));
-        let newer = text.replace("version = 1", "version = 4");
-        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(4))));
+        let newer = text.replace("version = 1", "version = 5");
+        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(5))));
         assert!(matches!(Identity::from_toml("version = "), Err(IdentityError::Damaged(_))));
     }
 }

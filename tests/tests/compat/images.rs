@@ -1,4 +1,4 @@
-//! Clients and agents of each release get the image of a directory as a tar stream.
+//! Clients and agents of each release load the image of a directory. Before 0.3.0, they get it as a tar stream.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -151,11 +151,7 @@ fn a_cluster_is_upgraded_while_applications_work(release: Release) {
             if done < 3 {
                 let early = Run::of(&mut cluster.command(node, ["cluster", "upgrade", "--now"])).expect(4);
                 assert!(early.stderr.contains(&format!("still runs cairnd {release}")), "{early:?}");
-                // Older members must not get the request for their status.
-                let apps = cluster.cairn(node, ["apps"]).expect(0).json();
-                assert!(apps["silent_nodes"].as_array().unwrap().len() >= 2, "{apps}");
-                let table = cluster.cairn(node, ["apps", "-o", "table"]).expect(0).text();
-                assert!(table.contains("the upgrade has not finished"), "{table}");
+                assert_apps_of_a_mixed_cluster(&cluster, node, release);
             }
         }
         until_all_saved(&savers, &workers);
@@ -181,7 +177,8 @@ fn a_cluster_is_upgraded_while_applications_work(release: Release) {
     assert_eq!(agent.count("lost"), 0, "{:?}", agent.all());
     // Agents of 0.1.0 write no status file.
     if release.has_keys {
-        let is_running = |app: &Value| app["state"] == "running" && app["since"].is_null();
+        let has_start = release.supports(Level::APPLICATIONS);
+        let is_running = |app: &Value| app["state"] == "running" && app["since"].is_string() == has_start;
         until("s1 reports the old agent", || {
             is_running(&cluster.cairn("s1", ["apps"]).json()["apps"][0]).then_some(())
         });
@@ -196,6 +193,17 @@ fn a_cluster_is_upgraded_while_applications_work(release: Release) {
     cluster.revive("s1");
     until("the cluster is healthy", || (cluster.cairn("n1", ["cluster", "health"]).code == 0).then_some(()));
     an_old_node_cannot_join(&cluster, release, &old);
+}
+
+/// Only members that know the request for their status may get it.
+fn assert_apps_of_a_mixed_cluster(cluster: &Cluster, node: &str, release: Release) {
+    let silent = || cluster.cairn(node, ["apps"]).expect(0).json()["silent_nodes"].as_array().unwrap().len();
+    if release.supports(Level::APPLICATIONS) {
+        return until("the members of both releases report", || (silent() == 0).then_some(()));
+    }
+    assert!(silent() >= 2);
+    let table = cluster.cairn(node, ["apps", "-o", "table"]).expect(0).text();
+    assert!(table.contains("the upgrade has not finished"), "{table}");
 }
 
 /// After the raise the old program exits with the reason, and changes nothing.
@@ -323,7 +331,7 @@ fn a_save_warns_about_each_part_that_an_unfinished_upgrade_omits(release: Releas
         ["the labels were", "attributes were not saved", "the base was not used"]
             .map(|part| saved.stderr.contains(part))
     };
-    let omitted = [!release.has_keys, !release.has_keys, true];
+    let omitted = [!release.has_keys, !release.has_keys, !release.supports(Level::PATCHES)];
     assert_eq!(warnings(&cluster), omitted);
     stop(&cluster, "n1");
     cluster.revive_by(&bins::cairnd(), "n1");
