@@ -25,7 +25,7 @@
 //! - `restarts`: when to restart a failed command, and from which state. `fall_back`: whether it may go back to an
 //!   older version. `health`: when it counts as failed.
 //! - [`Mark`]: the file next to the state that records its origin.
-//! - [`Observed`]: the facts about the command that operators see.
+//! - [`Observed`]: the facts about the command that operators see. [`Proof`]: the writes that are certainly saved.
 
 mod action;
 mod capture;
@@ -46,6 +46,7 @@ mod origin;
 mod own;
 mod phase;
 mod pins;
+mod proof;
 mod restarts;
 mod role;
 mod running;
@@ -66,5 +67,6 @@ pub use mark::{Found, Held, Left, Mark};
 pub use observed::Observed;
 pub use origin::Origin;
 pub use phase::Machine;
+pub use proof::Proof;
 pub use role::Role;
 pub use settings::{Capture, Settings};

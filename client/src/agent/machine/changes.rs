@@ -7,6 +7,7 @@ use cairn_store::segment::Version;
 
 use super::action::Topic;
 use super::context::Context;
+use super::proof::{Proof, Prover};
 use crate::agent::status_file::overdue_after;
 use crate::connection::backoff::Backoff;
 use crate::protocol::fault::Fault;
@@ -25,6 +26,7 @@ pub(super) struct Changes {
     failures: BTreeMap<String, u64>,
     /// Time of the next report of the unsaved change, and the intervals between the later ones.
     report: Option<(Duration, Backoff)>,
+    pub(super) prover: Prover,
 }
 
 /// An agent's status for its node.
@@ -38,6 +40,8 @@ pub struct Status {
     pub reason: Option<String>,
     /// Number of failed saves by error code.
     pub failures: BTreeMap<String, u64>,
+    /// The newest evidence that writes are saved. `None` if it is unknown which are.
+    pub proof: Option<Proof>,
 }
 
 impl Changes {
@@ -47,6 +51,7 @@ impl Changes {
             unsaved_since: self.since,
             reason: self.since.map(|_| self.reason.clone()),
             failures: self.failures.clone(),
+            proof: self.prover.newest(),
         }
     }
 

@@ -124,6 +124,7 @@ impl Claimed {
                 }
                 self.own.saves.version = version;
                 self.own.saves.set_saved(print);
+                self.own.saves.unsaved.prover.loaded(version, context.now);
                 return self.settle(context);
             }
             (ClaimedStep::Receiving, Event::Failed(fault)) => return self.failed(context, fault),

@@ -345,6 +345,7 @@ impl Saves {
         }
         self.began = (goal == Goal::Interval).then_some(context.now);
         self.is_live = goal.is_live();
+        self.unsaved.prover.begin_save(context.now);
         self.step = SaveStep::Inspecting(goal);
         context.act(Action::Inspect { live: goal.is_live() });
     }

@@ -66,6 +66,10 @@ impl Script {
         for line in script.lines().filter(|line| !line.starts_with(' ')) {
             printed.push_str(line);
             printed.push('\n');
+            if line == "proof" {
+                printed.push_str(&format!("  {:?}\n", self.machine.as_ref().unwrap().status().proof));
+                continue;
+            }
             for action in self.line(line) {
                 printed.push_str(&format!("  {}\n", show(&action)));
             }

@@ -69,6 +69,10 @@ impl Saves {
             |saved: Print| look.print.is_still(&saved) || !goal.is_live() && look.print.content == saved.content;
         if self.saved.is_some_and(same) {
             self.cuts.set_unchanged();
+            // A snapshot, and the newest version during a trial, are not the files at the path.
+            if !self.is_snapshot && self.on_trial.is_none() {
+                self.unsaved.prover.matched(self.version, &look);
+            }
             return SaveProgress::Done;
         }
         let attempt = Attempt {
@@ -328,6 +332,7 @@ impl Saves {
         under_replicated: bool,
     ) {
         (self.version, self.saved) = (Some(version), Some(attempt.look.print));
+        self.unsaved.prover.matched(self.version, &attempt.look);
         if self.on_trial.take().is_some() {
             self.mark(context, Held::Running);
         }
