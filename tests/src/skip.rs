@@ -5,5 +5,6 @@ use std::io::Write as _;
 /// Reports that a test was skipped. Writes to stderr directly, because the output of `eprintln!` is hidden for
 /// passing tests.
 pub fn skipped(why: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "SKIPPED: {why}");
+    let line = format!("SKIPPED: {}: {why}\n", std::thread::current().name().unwrap_or("a test"));
+    let _ = std::io::stderr().write_all(line.as_bytes());
 }

@@ -1,5 +1,5 @@
-//! The tests with real processes that are slow or need other people's programs. `.ci/run` runs them, and a plain
-//! `cargo test` does not.
+//! The tests with real processes that are slow or need other people's programs. A plain `cargo test` leaves them out.
+//! `.ci/run` runs all that `.ci/parts.sh` does not give to a part of `.ci/long`.
 //!
 //! `cargo test --workspace --test extended programs::` runs one file.
 

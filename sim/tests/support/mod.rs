@@ -8,7 +8,7 @@ pub(crate) fn simulator() -> Command {
     Command::new(std::env::current_exe().unwrap().with_file_name("../cairn-sim"))
 }
 
-/// Returns `CAIRN_TEST_SEEDS`, which `.ci/run` sets, or else 1.
+/// Returns `CAIRN_TEST_SEEDS`, which `.ci/long scenarios` sets, or else 1.
 pub(crate) fn seeds() -> u64 {
     std::env::var("CAIRN_TEST_SEEDS").map_or(1, |count| count.parse().unwrap())
 }

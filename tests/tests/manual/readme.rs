@@ -1,6 +1,6 @@
 //! Runs the README's walkthrough verbatim.
 
-use cairn_tests::bins::CRASH_POINTS;
+use cairn_tests::bins::{self, CRASH_POINTS};
 use cairn_tests::walk;
 
 #[test]
@@ -10,6 +10,8 @@ fn readme_walkthrough_runs_as_written() {
     // Use the same profile and features as the other tests, to avoid building the programs twice.
     let cargo = format!("cargo() {{ command cargo \"$@\" --workspace --profile test --features {CRASH_POINTS}; }}");
     let script = format!("{cargo}\ntrap 'kill %1 2>/dev/null; wait' EXIT\n{}", walk::blocks(section, 4));
+    // `CARGO_TARGET_DIR` may name another directory.
+    let script = script.replace("$PWD/target/debug", bins::folder().to_str().unwrap());
     let output = walk::run(&script, &[]).expect(0).text();
     for expected in ["n1 (durable)", "identical", "owner     n2", "VERSION"] {
         assert!(output.contains(expected), "{expected:?} is missing: {output}");

@@ -1,7 +1,7 @@
 //! Under `--sync`, each program keeps every record that it has acknowledged, while its machine is lost again and again.
 //!
-//! `.ci/long losses` runs this test, and `docs/testing.md` lists its variables. The test starts itself once for each
-//! program, in private namespaces that take all processes, mounts and networks with them.
+//! By default the test is short. `.ci/long losses` runs it in full, and `docs/testing.md` lists its variables. The test
+//! starts itself once for each program, in private namespaces that take all processes, mounts and networks with them.
 
 #![allow(clippy::print_stdout, reason = "the test prints its progress and a table")]
 
@@ -18,7 +18,7 @@ use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
 use cairn_tests::agent::{Agent, is_gone};
 use cairn_tests::chance::Chance;
 use cairn_tests::wait::until;
-use cairn_tests::{bins, mounts, skipped};
+use cairn_tests::{bins, mounts};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,10 @@ const JOBS_VARIABLE: &str = "CAIRN_TEST_JOBS";
 const ROOT_VARIABLE: &str = "CAIRN_TEST_ROOT";
 
 const FLAGS: &str = "--sync --lease 2s";
+/// The run without [`LOSSES_VARIABLE`]. It keeps the default lease, because other tests run beside it.
+const SHORT_PROGRAMS: &str = "postgres,sqlite";
+const SHORT_LOSSES: usize = 6;
+const SHORT_FLAGS: &str = "--sync";
 /// Number of programs that run side by side.
 const JOBS: usize = 4;
 /// Delay after each record.
@@ -93,14 +97,19 @@ struct Tally {
 
 #[test]
 fn no_acknowledged_record_is_lost_with_a_machine() {
-    let Ok(losses) = env::var(LOSSES_VARIABLE) else { return skipped("`.ci/long losses` runs the losses") };
-    let losses: usize = losses.parse().expect(LOSSES_VARIABLE);
+    let requested = env::var(LOSSES_VARIABLE).ok().map(|text| text.parse().expect(LOSSES_VARIABLE));
+    let is_short = requested.is_none();
+    let losses = requested.unwrap_or(SHORT_LOSSES);
+    let flags = env::var(FLAGS_VARIABLE).unwrap_or_else(|_| if is_short { SHORT_FLAGS } else { FLAGS }.into());
+    let names = env::var(PROGRAMS_VARIABLE).ok().or_else(|| is_short.then(|| SHORT_PROGRAMS.into()));
     let named = |name: &str| *PROGRAMS.iter().find(|(known, _)| *known == name).expect(PROGRAMS_VARIABLE);
-    let chosen = env::var(PROGRAMS_VARIABLE).map_or(PROGRAMS.to_vec(), |names| names.split(',').map(named).collect());
+    let chosen = names.map_or(PROGRAMS.to_vec(), |names| names.split(',').map(named).collect());
     if let Some(root) = env::var_os(ROOT_VARIABLE) {
-        return lose_machines(Path::new(&root), chosen[0], losses);
+        return lose_machines(Path::new(&root), chosen[0], losses, &flags);
     }
-    assert!(mounts::can_use_fuse() && chosen.iter().all(|(_, program)| program.is_installed()));
+    if !(mounts::can_use_fuse() && chosen.iter().all(|(_, program)| program.is_installed())) {
+        return assert!(is_short, "this machine cannot run the requested losses");
+    }
 
     let test = thread::current().name().unwrap().to_owned();
     let pending = Mutex::new(chosen.iter());
@@ -110,7 +119,7 @@ fn no_acknowledged_record_is_lost_with_a_machine() {
         for _ in 0..env::var(JOBS_VARIABLE).map_or(JOBS, |text| text.parse().expect(JOBS_VARIABLE)) {
             scope.spawn(|| {
                 while let Some((name, _)) = next() {
-                    let result = run_apart(&test, name, losses.div_ceil(chosen.len()));
+                    let result = run_apart(&test, name, losses.div_ceil(chosen.len()), &flags);
                     results.lock().unwrap().push((name, result));
                 }
             });
@@ -129,7 +138,7 @@ fn no_acknowledged_record_is_lost_with_a_machine() {
 }
 
 /// Runs `test` for one program in private namespaces. Also returns whether it has passed.
-fn run_apart(test: &str, name: &str, losses: usize) -> (Tally, bool) {
+fn run_apart(test: &str, name: &str, losses: usize, flags: &str) -> (Tally, bool) {
     let root = tempfile::tempdir().unwrap();
     fs::set_permissions(&root, Permissions::from_mode(0o755)).unwrap();
     let mut command = Command::new("setpriv");
@@ -138,7 +147,7 @@ fn run_apart(test: &str, name: &str, losses: usize) -> (Tally, bool) {
     command.args(["sh", "-c", r#""$@" >&2; exit"#, "sh"]).arg(env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture", "--quiet"]).current_dir(&root);
     command.env(ROOT_VARIABLE, root.path()).env(RUNTIME_VARIABLE, root.path().join("run"));
-    command.env(PROGRAMS_VARIABLE, name).env(LOSSES_VARIABLE, losses.to_string());
+    command.env(PROGRAMS_VARIABLE, name).env(LOSSES_VARIABLE, losses.to_string()).env(FLAGS_VARIABLE, flags);
     let has_passed = command.env(bins::FOLDER_VARIABLE, bins::folder()).status().unwrap().success();
     let tally = fs::read(root.path().join(TALLY_FILE)).ok().map(|json| serde_json::from_slice(&json).unwrap());
     let has_passed = has_passed && tally.is_some();
@@ -148,9 +157,8 @@ fn run_apart(test: &str, name: &str, losses: usize) -> (Tally, bool) {
     (tally.unwrap_or_default(), has_passed)
 }
 
-fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usize) {
-    let flags = env::var(FLAGS_VARIABLE).unwrap_or_else(|_| FLAGS.into());
-    let mut room = Room::start(root, program, &flags);
+fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usize, flags: &str) {
+    let mut room = Room::start(root, program, flags);
     let mut owner = Owner::find(&room, program);
     let mut tally = Tally::default();
     let mut chance = Chance::new(1);

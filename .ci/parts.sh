@@ -1,0 +1,185 @@
+# The parts of .ci/long. Each has a row, and may have a function `part_NAME` that takes the arguments.
+#
+#   part NAME 'DESCRIPTION' 'PATH…' ['FILTER…']
+#
+# `.ci/long changed` chooses a part if a changed path starts with one of its paths. A part without paths takes hours,
+# and is for releases. The filters select slow tests. The gate runs exactly the slow tests that no filter selects.
+# shellcheck shell=bash
+
+parts=()
+declare -A descriptions paths filters
+part() {
+    parts+=("$1")
+    descriptions[$1]=$2 paths[$1]=$3 filters[$1]=${4:-}
+}
+
+manifests='Cargo. .cargo/ store/Cargo. client/Cargo. node/Cargo.'
+simulated='store/ node/ sim/ client/src/agent client/src/connection client/src/protocol client/src/requests'
+storage='store/src/disk node/src/env node/src/raft node/src/storage node/src/transfer node/src/service/save'
+capture='client/src/agent client/src/files client/src/bin/cairn/agent'
+packaged='deploy/package deploy/systemd deploy/config tests/debian.sh'
+external=tests/tests/external
+
+# `seconds DURATION` converts 90s, 20m or 4h.
+seconds() {
+    local -A units=([s]=1 [m]=60 [h]=3600)
+    [[ $1 =~ ^([1-9][0-9]*)([smh])$ ]] || { echo "$1 is not a duration; write 90s, 20m or 4h" >&2; return 2; }
+    echo $((BASH_REMATCH[1] * units[${BASH_REMATCH[2]}]))
+}
+fresh_seed() { echo $(($(od -An -N4 -tu4 /dev/urandom))); }
+# `build PROGRAM…` uses the features of `cargo test --workspace`, so that nothing is built twice.
+build() { cargo build --quiet --locked --workspace --profile test --features cairn-sim/crash-points "${@/#/--bin=}"; }
+simulate() {
+    build cairn-sim
+    "$programs/cairn-sim" run --seeds "$1"
+}
+need_mounts() { [ "$EUID" = 0 ] && [ -c /dev/fuse ] || exit 77; }
+
+part lint 'clippy with the other sets of features, and rustdoc' "$manifests clippy.toml store/ client/src node/ sim/ tests/src"
+part_lint() {
+    # Tests are built with crash points and Kubernetes, and users build without them.
+    cargo clippy --workspace --bins --locked -- -D warnings
+    cargo clippy -p cairn-client --bins --locked -- -D warnings
+    cargo clippy -p cairn-client --lib --no-default-features --locked -- -D warnings
+    RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --workspace --no-deps --locked
+}
+
+part install 'each way to install Cairn with cargo' "$manifests client/src/facade client/src/lib.rs tests/cargo-install.sh"
+part_install() { tests/cargo-install.sh; }
+
+part scenarios '[COUNT] four seeds of each scenario, and of the test of determinism' "$simulated"
+part_scenarios() { CAIRN_TEST_SEEDS=${1:-4} cargo test --workspace --locked --test scenarios --test determinism; }
+
+part fixed-seeds '[FROM..TO] 300 simulation runs, in which every kind of call must succeed' "$simulated"
+part_fixed-seeds() { simulate "${1:-1..301}"; }
+
+part seeds '[DURATION] simulation runs with fresh seeds, for 10m' "$simulated"
+part_seeds() {
+    local span end from batch=$((10 * $(nproc)))
+    span=$(seconds "${1:-10m}")
+    build cairn-sim
+    for ((end = SECONDS + span, from = $(fresh_seed); SECONDS < end; from += batch)); do
+        simulate "$from..$((from + batch))" | sed -n "1s/^/from $from: /p"
+    done
+}
+
+part coverage '2,000 simulation runs, in which every fault and rejection must occur' ''
+part_coverage() { simulate 1..2001; }
+
+part plants '[BUG…] the simulation catches each planted bug' "$simulated"
+part_plants() { sim/plants/run "$@"; }
+
+part fuzz '[DURATION [TARGET…]] the parsers of untrusted input, for 15m in all' \
+    'tests/fuzz tests/parsers tests/corpus store/ client/src/protocol client/src/files client/src/input node/src/config node/src/raft'
+part_fuzz() {
+    local span
+    span=$(seconds "${1:-15m}")
+    tests/fuzz/run "$span" "${@:2}"
+}
+
+part stress 'short soaks, ten nodes, and the limits of memory and connections' \
+    "$storage node/src/access node/src/background tests/soak tests/src/site tests/tests/scale" \
+    'is_lost_when_nodes_ is_lost_in_a_network_partition survives_repeated_node_failures
+     scale::ten_nodes:: scale::memory:: scale::connection_limit::'
+
+part soak '[KIND [FLAG…]] every kind of soak, with optimised programs' "$storage tests/soak tests/src/site"
+part_soak() { tests/soak/run "$@"; }
+
+part reftest '[DURATION] the reference test with fresh seeds, for 20m in all' \
+    "$capture $packaged tests/tests/reftest tests/src/mounts" \
+    'reftest::on_xfs reftest::on_btrfs reftest::on_overlayfs_of_one_ reftest::under_the_shipped_unit'
+part_reftest() {
+    local span count
+    span=$(seconds "${1:-20m}")
+    need_mounts
+    need_test_programs
+    count=$(slow_tests --list reftest:: | grep -c ': test$')
+    CAIRN_TEST_SEED=$(fresh_seed) CAIRN_TEST_SECONDS=$(((span + count - 1) / count)) \
+        slow_tests reftest:: --nocapture --test-threads 1
+}
+
+part programs 'the other real programs, containers and file systems' "$capture store/src/disk $external" \
+    'programs::appended_log_ programs::cuts_ programs::etcd_ programs::memory_map_ programs::postgres_that_is_killed_
+     programs::prometheus_ programs::redis_ external::containers:: external::file_systems::'
+
+part cuts '[COUNT] SQLite and PostgreSQL recover from 200 cuts each' "$capture $external/programs"
+part_cuts() {
+    need_test_programs
+    CAIRN_TEST_CUTS=${1:-200} slow_tests programs::cuts_
+}
+
+part losses '[COUNT] real programs under --sync keep every record through 200 losses of a machine' \
+    "$capture $storage $external/programs"
+part_losses() {
+    need_mounts
+    need_all_programs
+    CAIRN_TEST_LOSSES=${1:-200} slow_tests programs::losses:: --nocapture
+}
+
+part s3 'global storage on two S3 servers' \
+    'node/src/global node/src/background/global node/src/env node/src/transfer tests/src/bin/s3d tests/src/store tests/tests/global' \
+    'global::s3 global::seaweed::'
+
+part http 'the status page in a browser, Prometheus, and a load balancer' \
+    "node/src/service node/src/support client/src/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \
+    'external::page:: external::primary:: external::prometheus::'
+
+part benchmarks 'a short run of each benchmark' 'client/src/bin/cairn/bench tests/tests/scale/bench' 'scale::bench::'
+
+part pacemaker 'the resource agent' "deploy/ocf client/src/bin/cairn/agent $external/ocf" 'external::ocf::'
+
+part packages 'the .deb, the .rpm and the units, under systemd' \
+    "$packaged client/src/bin/cairn/agent node/src/bin docs/install.md tests/package.sh $external/systemd" 'external::systemd::'
+part_packages() {
+    build cairn cairnd
+    tests/package.sh "$programs"
+}
+
+part databases 'SQLite and PostgreSQL under the installed unit' "$capture $packaged tests/databases"
+part_databases() {
+    build cairn cairnd
+    tests/databases.sh "$programs"
+}
+
+part kubernetes 'the manifests, and two cases in a real cluster' \
+    "deploy/container deploy/helm deploy/kubernetes client/src/bin/cairn/kubernetes client/src/bin/cairn/agent
+     client/src/protocol/authority tests/kubernetes $external/kubernetes" 'external::kubernetes::'
+part_kubernetes() {
+    build cairn cairnd
+    tests/kubernetes/run "$programs" short
+}
+
+part lab '[CASE…] every case in that cluster, with optimised programs' ''
+part_lab() {
+    need_all_programs
+    cargo build --quiet --release --locked --bins --features cairn-client/kubernetes
+    tests/kubernetes/run "$CARGO_TARGET_DIR/release" "$@"
+}
+
+part wheel 'the installation of the Python package from git and from a wheel' 'client/python docs/python.md'
+part_wheel() {
+    need_test_programs
+    build cairn cairnd
+    PATH=$programs:$PATH client/python/check install
+}
+
+part torch '[ARGUMENT…] the newest and the oldest PyTorch, and a training job that loses a machine' \
+    'client/python client/src/bin/cairn/serve docs/training.md tests/training.sh'
+part_torch() {
+    want torchrun pytorch-cpu
+    command -v torchrun > /dev/null || return 77
+    cargo build --quiet --release --locked --bins
+    local programs=$CARGO_TARGET_DIR/release tools=$CARGO_TARGET_DIR/torch
+    "$(dirname "$(command -v torchrun)")/python" -m venv --system-site-packages "$tools"
+    "$tools/bin/pip" install --quiet pytest transformers accelerate lightning pandas pyarrow
+    [ "$EUID" != 0 ] || need sbatch slurm-wlm
+    PATH=$programs:$PATH "$tools/bin/python" -m pytest -p no:cacheprovider client/python/tests/{training,test_fsspec.py} "$@"
+    if command -v micromamba > /dev/null; then
+        [ -x "$tools-oldest/bin/pytest" ] ||
+            micromamba create -q -y -p "$tools-oldest" --override-channels -c conda-forge 'pytorch=2.4=cpu_generic*' pytest
+        PATH=$programs:$PATH "$tools-oldest/bin/pytest" -p no:cacheprovider client/python/tests/training/test_{checkpoint,ranks}.py
+    else
+        echo "SKIPPED: installing the oldest torch needs micromamba" >&2
+    fi
+    tests/training.sh "$programs"
+}
