@@ -37,6 +37,8 @@ const SECONDS_VARIABLE: &str = "CAIRN_TEST_SECONDS";
 const MODE_VARIABLE: &str = "CAIRN_TEST_MODE";
 /// Set by `reftest/machines.sh` on the machine that has the package.
 const INSTALLED_VARIABLE: &str = "CAIRN_TEST_INSTALLED";
+/// The distance between the first seeds of two modes, so that they try different operations.
+const SEEDS_APART: u64 = 1_000_001;
 
 static CLUSTER: Shared = Shared::new(1, 1);
 
@@ -97,7 +99,8 @@ fn run_modes(kind: Kind, launcher: &Launcher<'_>) {
     assert!(MODES.iter().any(is_chosen), "{MODE_VARIABLE} must be one of {:?}", MODES.map(|mode| mode.name));
     thread::scope(|scope| {
         for (mode, fixed_seed) in MODES.into_iter().zip(kind as u64 * 100..).filter(|(mode, _)| is_chosen(mode)) {
-            let first = number(SEED_VARIABLE).unwrap_or(fixed_seed);
+            let offset = if only.is_some() { 0 } else { fixed_seed * SEEDS_APART };
+            let first = number(SEED_VARIABLE).map_or(fixed_seed, |seed| seed + offset);
             let run = move || run_seeds(kind, mode, launcher, first);
             thread::Builder::new().name(test_name()).spawn_scoped(scope, run).unwrap();
         }

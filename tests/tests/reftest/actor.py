@@ -114,6 +114,10 @@ class Operations:
             put(file, data)
             call(libc.linkat, AT_FDCWD, f"/proc/self/fd/{file}", AT_FDCWD, path, AT_SYMLINK_FOLLOW)
 
+    def replace(path, data):
+        Operations.write("new", "O_CREAT", data)
+        os.rename("new", path)
+
     def fallocate(path, mode, data):
         with opened(path) as file:
             call(libc.fallocate, file, FALLOCATE_MODES[mode], data["at"], data["length"])

@@ -38,7 +38,7 @@ pub(super) struct Disk {
 
 impl Disk {
     /// Returns `None` if the test is skipped.
-    pub(super) fn create(kind: Kind, seed: u64) -> Option<Self> {
+    pub(super) fn create(kind: Kind, is_single_file: bool, seed: u64) -> Option<Self> {
         let parent = if kind == Kind::StateDirectory { STATE_DIRECTORIES.into() } else { std::env::temp_dir() };
         let home = tempfile::Builder::new().prefix("reftest").tempdir_in(parent.canonicalize().unwrap()).unwrap();
         let root = home.path().join("disk");
@@ -53,13 +53,13 @@ impl Disk {
         };
         if is_overlay {
             let [lower, top] = ["lower", "top"].map(|name| base.join(name));
-            populate(&lower, seed);
+            populate(&lower, is_single_file, seed);
             if kind == Kind::SplitOverlay {
                 mounts.push(Mount::small(&top, TMPFS_BYTES)?);
             }
             mounts.push(Mount::overlay(&lower, &top, &root)?);
         } else {
-            populate(&root, seed);
+            populate(&root, is_single_file, seed);
         }
         let [state, reference] = ["state", "reference"].map(|name| root.join(name));
         let mount_point = if kind == Kind::StateDirectory { parent } else { root };
@@ -96,12 +96,17 @@ pub(super) fn ext4(at: &Path) -> Option<Mount> {
     Mount::formatted(at, "mkfs.ext4", &["-E", "lazy_journal_init"])
 }
 
-fn populate(root: &Path, seed: u64) {
+fn populate(root: &Path, is_single_file: bool, seed: u64) {
     let largest = LARGEST_BYTES[seed as usize % LARGEST_BYTES.len()];
     for side in ["state", "reference"] {
         let dir = root.join(side);
+        fs::create_dir_all(&dir).unwrap();
+        files::random(&dir, "a", largest, largest);
+        if is_single_file {
+            continue;
+        }
         fs::create_dir_all(dir.join("d/d")).unwrap();
-        for (name, size) in [("a", largest), ("b", 8192), ("d/a", 30_001), ("d/d/a", 100)] {
+        for (name, size) in [("b", 8192), ("d/a", 30_001), ("d/d/a", 100)] {
             files::random(&dir, name, size, size);
         }
         // An overlay gives a file with a second name another inode number at its first write.

@@ -1,7 +1,7 @@
 //! The agent's modes, and the two ways to start it.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cairn_tests::agent::Agent;
@@ -13,7 +13,7 @@ use super::disk::Disk;
 /// A failure of the program ends the trial, and a busy machine does not.
 const COMMON_FLAGS: &str = "--restarts 0 --replicas 1 --keep 16 --lease 1m --pause-max 30s --grace 1m";
 
-pub(super) const MODES: [Mode; 6] = [
+pub(super) const MODES: [Mode; 7] = [
     Mode { name: "auto", flags: "--every 200ms" },
     Mode { name: "pause", flags: "--every 200ms --capture pause" },
     Mode { name: "closed", flags: "--every 200ms --capture closed" },
@@ -21,6 +21,7 @@ pub(super) const MODES: [Mode; 6] = [
     Mode { name: "sync", flags: "--every 200ms --sync" },
     // No periodic save makes up for what an fsync has missed.
     Mode { name: "sync-only", flags: "--every never --sync" },
+    Mode { name: "file", flags: "--every 200ms" },
 ];
 
 #[derive(Clone, Copy)]
@@ -30,6 +31,16 @@ pub(super) struct Mode {
 }
 
 impl Mode {
+    /// Returns whether the state is one file, and not the directory that contains it.
+    pub(super) fn is_single_file(self) -> bool {
+        self.name == "file"
+    }
+
+    /// Returns the path of a state whose files are in `dir`. That of a directory ends with a slash.
+    pub(super) fn state_in(self, dir: &Path) -> PathBuf {
+        dir.join(if self.is_single_file() { "a" } else { "" })
+    }
+
     pub(super) fn is_sync(self) -> bool {
         self.flags.contains("--sync")
     }
@@ -80,7 +91,7 @@ impl Launcher<'_> {
 
     pub(super) fn start(&self, disk: &Disk, mode: Mode, hooks: &[String], command: &[String]) -> Running {
         let name = disk.name();
-        let state = format!("{}/", disk.state.display());
+        let state = mode.state_in(&disk.state).display().to_string();
         let flags = format!("{COMMON_FLAGS} {}", mode.flags);
         if let Self::Child(_) = self {
             let mut agent = self.cairn(&["run", name, "--state", &state]);

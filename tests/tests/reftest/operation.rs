@@ -36,6 +36,8 @@ pub(super) enum Operation {
     WriteMapped(PathBuf, Data),
     /// Writes a file without a name, and then links it.
     WriteUnnamed(PathBuf, Data),
+    /// Writes a new file, and renames it to the path.
+    Replace(PathBuf, Data),
     Truncate(PathBuf, u64),
     Fallocate(PathBuf, &'static str, Data),
     CopyRange(PathBuf, PathBuf, Data),
@@ -84,6 +86,7 @@ pub(super) struct Slots {
 pub(super) struct Chooser<'a> {
     pub(super) chance: &'a mut Chance,
     pub(super) listing: Listing,
+    pub(super) is_single_file: bool,
 }
 
 impl Chooser<'_> {
@@ -92,6 +95,9 @@ impl Chooser<'_> {
         let file = self.file();
         let data = self.data(&file);
         match self.chance.below(30) {
+            // These would add or remove a name.
+            0..=1 if self.is_single_file => Operation::Replace(file, data),
+            12 | 17..=23 if self.is_single_file => Operation::WriteMapped(file, data),
             0..=1 => Operation::Write(self.name(), "O_CREAT", data),
             2..=5 => Operation::Write(file, self.one(&["O_CREAT", "O_APPEND", "O_TRUNC", "O_DSYNC"]), data),
             6..=7 => Operation::Write(file, "O_DIRECT", aligned(&data)),

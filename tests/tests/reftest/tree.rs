@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 /// The extended attribute that `actor.py` sets.
 const ATTRIBUTE: &str = "user.tag";
+/// The start of the names of the agent's own files beside a single-file state.
+const MARKERS: &str = ".a.";
 
 /// The entries below a directory, by their relative paths.
 pub(super) type Listing = BTreeMap<PathBuf, Metadata>;
@@ -38,6 +40,9 @@ pub(super) fn list(root: &Path) -> Listing {
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(root.join(&dir)).unwrap().map(Result::unwrap) {
             let path = dir.join(entry.file_name());
+            if path.to_string_lossy().starts_with(MARKERS) {
+                continue;
+            }
             let metadata = entry.metadata().unwrap();
             if metadata.is_dir() {
                 pending.push(path.clone());

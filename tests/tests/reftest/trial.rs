@@ -43,7 +43,7 @@ struct Trial<'a> {
 
 /// Returns the number of compared versions, or `None` if the test is skipped.
 pub(super) fn run(kind: Kind, mode: Mode, launcher: &Launcher<'_>, seed: u64, replay: String) -> Option<u32> {
-    let disk = Disk::create(kind, seed)?;
+    let disk = Disk::create(kind, mode.is_single_file(), seed)?;
     let listener = Listener::new(disk.home());
     launcher.prepare(&disk, seed);
     let mut outsider =
@@ -93,7 +93,8 @@ impl Trial<'_> {
     fn change_while_stopped(&mut self, outsider: &mut Pair) {
         if self.chance.percent(30) {
             self.note("the state is deleted");
-            return fs::remove_dir_all(&self.disk.state).unwrap();
+            let remove = if self.mode.is_single_file() { fs::remove_file } else { fs::remove_dir_all };
+            return remove(self.mode.state_in(&self.disk.state)).unwrap();
         }
         for _ in 0..self.chance.below(3) {
             let operation = self.chooser().brief();
@@ -133,7 +134,11 @@ impl Trial<'_> {
     }
 
     fn chooser(&mut self) -> Chooser<'_> {
-        Chooser { chance: &mut self.chance, listing: tree::list(&self.disk.reference) }
+        Chooser {
+            chance: &mut self.chance,
+            listing: tree::list(&self.disk.reference),
+            is_single_file: self.mode.is_single_file(),
+        }
     }
 
     /// Executes an operation on both sides, and returns whether it has succeeded.
@@ -176,7 +181,9 @@ impl Trial<'_> {
 
     fn check_version(&mut self, selection: &[&str], unsynced: &[Unsynced]) {
         let out = self.disk.home().join("loaded");
-        Run::of(self.launcher.cairn(&["load", self.disk.name()]).args(selection).arg("--out").arg(&out)).expect(0);
+        fs::create_dir(&out).unwrap();
+        let mut load = self.launcher.cairn(&["load", self.disk.name(), "--force", "--out"]);
+        Run::of(load.arg(self.mode.state_in(&out)).args(selection)).expect(0);
         self.compare("the version", &out, unsynced);
         fs::remove_dir_all(out).unwrap();
         self.compared += 1;
