@@ -25,6 +25,7 @@ mod linked_copies;
 mod load_from_global;
 mod local_acks;
 mod long_uploads;
+mod many_objects;
 mod members;
 mod partition;
 mod patches;
@@ -33,6 +34,7 @@ mod recovery;
 mod refused_save;
 mod remove_voter;
 mod repair;
+mod reply_shares;
 mod restore_from_global;
 mod retried_claim;
 mod save_load;
@@ -90,6 +92,8 @@ pub static ALL: &[Play] = &[
     play!(series, frequent()),
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
+    play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),
+    play!(reply_shares, Spec { executors: 1, ..Spec::default() }),
     play!(busy_holder, Spec { executors: 2, step: Duration::from_millis(5), ..Spec::default() }),
     play!(remove_voter, Spec::default()),
     play!(partition, Spec { executors: 4, storage: 1, ..Spec::default() }),

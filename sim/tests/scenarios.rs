@@ -73,6 +73,16 @@ fn upload_outlasts_newer_versions_and_is_followed_by_a_rest() {
 }
 
 #[test]
+fn uploads_continue_between_scans_and_the_sweep_is_concurrent() {
+    play("many_objects");
+}
+
+#[test]
+fn node_refuses_the_key_that_has_used_up_its_share_of_replies() {
+    play("reply_shares");
+}
+
+#[test]
 fn loaded_copy_survives_a_clock_jump_on_all_nodes() {
     play("clock_jump");
 }

@@ -37,7 +37,13 @@ fn join_without_a_reachable_seed_creates_nothing() {
         stranger.incoming().flatten().map(greet).collect::<Vec<_>>()
     });
     std::thread::scope(|scope| {
-        for seed in [closed, silent_at.to_string(), stranger_at.to_string()] {
+        scope.spawn(|| {
+            let output = join(&file, &closed);
+            refused(&output, 5, &[&closed, "--seed"]);
+            let (_, text) = code_and_stderr(&output);
+            assert_eq!(text.matches("waiting: ").count(), 1, "the retries need one notice: {text}");
+        });
+        for seed in [silent_at.to_string(), stranger_at.to_string()] {
             let file = &file;
             scope.spawn(move || refused(&join(file, &seed), 5, &[&seed, "--seed"]));
         }
