@@ -400,6 +400,7 @@ fn limits(values: &Values) -> Result<Limits, ConfigError> {
         archive: values.parse("global.archive", str::parse)?,
         archive_transfers: usize_of(values.parse("global.transfers", count)?),
         archive_rate: values.parse("global.rate", rate)?,
+        archive_at_stop: values.parse("global.stop_timeout", long_span)?,
         sweep_every: values.parse("global.sweep_every", long_span)?,
         backup_every: values.parse("global.backup_every", long_span)?,
         backups: usize_of(values.parse("global.backups", count)?),

@@ -147,6 +147,8 @@ struct UploadTable {
     unknown_commits: usize,
     /// Number of damaged versions that the last [`salvage`] has left out.
     skipped_versions: u64,
+    /// Whether the node is about to stop.
+    is_finishing: bool,
 }
 
 /// One attempt to upload a copy.

@@ -54,6 +54,7 @@ pub const KEYS: &[ConfigKey] = &[
     key("global.archive", Some("background"), "the versions to upload: always, background, every:K or never"),
     key("global.rate", Some("64MiB"), "the maximum rate of background uploads, in bytes per second"),
     key("global.transfers", Some("2"), "the maximum number of concurrent background uploads"),
+    key("global.stop_timeout", Some("15s"), "the longest time for which a stopping node continues its uploads"),
     key("global.sweep_every", Some("1h"), "the interval between scans for unreferenced objects"),
     key("global.backup_every", Some("1h"), "the interval between metadata backups to global storage"),
     key("global.backups", Some("24"), "the number of metadata backups to keep"),

@@ -10,6 +10,7 @@ use cairn_store::plan::archive::Rule;
 use cairn_store::segment::Version;
 
 use super::GlobalStorage;
+use super::retries::Retries;
 use crate::cluster::planning::is_refilling;
 
 /// Maximum number of steps in an archive plan.
@@ -35,6 +36,18 @@ impl GlobalStorage {
         }
     }
 
+    /// Ends all rests and the current back-offs, because the node is about to stop.
+    pub(crate) fn begin_finishing(&self) {
+        let mut inner = self.lock();
+        inner.is_finishing = true;
+        inner.retries = Retries::default();
+        self.ended.notify_one();
+    }
+
+    pub(crate) fn is_finishing(&self) -> bool {
+        self.lock().is_finishing
+    }
+
     /// Returns whether a segment's next background upload waits: for one on this node, for a rest, or after failures.
     fn is_paused(&self, state: &State, segment: SegmentId) -> bool {
         let policy = state.archive(segment).and_then(|archive| archive.policy).unwrap_or(self.limits.archive);
@@ -44,7 +57,9 @@ impl GlobalStorage {
         }
         match state.upload_of(segment) {
             None => false,
-            Some(Upload::Resting { .. }) => policy == Policy::Background && !is_refilling(state, segment),
+            Some(Upload::Resting { .. }) => {
+                policy == Policy::Background && !is_refilling(state, segment) && !self.is_finishing()
+            }
             Some(Upload::Running { node, version, .. }) if node == self.cluster.me() => {
                 self.lock().busy.contains(&(segment, version))
             }

@@ -59,6 +59,8 @@ pub struct Limits {
     pub archive_transfers: usize,
     /// Maximum rate of background uploads, in bytes per second.
     pub archive_rate: u64,
+    /// Longest time for which a stopping node continues its uploads.
+    pub archive_at_stop: Duration,
     /// Interval between scans of global storage for unreferenced objects.
     pub sweep_every: Duration,
     /// Interval between metadata backups to global storage.
@@ -117,6 +119,7 @@ impl Default for Limits {
             archive: Policy::Background,
             archive_transfers: 2,
             archive_rate: 64 << 20,
+            archive_at_stop: Duration::from_secs(15),
             sweep_every: Duration::from_secs(3600),
             backup_every: Duration::from_secs(3600),
             backups: 24,

@@ -4,6 +4,8 @@
 //! different states may upload the same version. The second object is then rejected, and deleted like any orphaned
 //! copy.
 
+pub mod lag;
+
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use imbl::OrdMap;
@@ -319,6 +321,23 @@ mod tests {
         let nowhere = Rule { tier: None, ..rule() };
         let elsewhere = archive(None, Some(Object { tier: TierId(Uuid::nil()), ..object() }));
         assert!(!waits(&segment, Version(2), Some(&elsewhere), &nowhere), "no current storage is known");
+    }
+
+    #[test]
+    fn lag_counts_from_the_first_save_that_is_not_archived_even_if_it_was_removed() {
+        let lag = |kept: &[u64], archived: &[u64]| {
+            let mut segment = segment(1, 7, &[1]);
+            segment.versions.retain(|version, _| kept.contains(&version.0));
+            let objects = archived.iter().map(|version| (Version(*version), object())).collect();
+            let archive = Archive { objects, ..Archive::default() };
+            let rule = Rule { time: LogTime(950), ..rule() };
+            lag::unarchived_for(&segment, Some(&archive), &rule, WallTime(1000)).as_millis()
+        };
+        assert_eq!(lag(&[6, 7], &[7]), 0);
+        assert_eq!(lag(&[2, 3, 7], &[2]), 700);
+        assert_eq!(lag(&[2, 6, 7], &[2]), 800, "version 3 is no older than version 2");
+        assert_eq!(lag(&[1, 7], &[]), 900);
+        assert_eq!(lag(&[6, 7], &[]), 950, "version 1 is no older than the name");
     }
 
     #[test]

@@ -40,7 +40,8 @@ pub async fn archive_all(core: Arc<Core>) {
         let state = core.now().state;
         let revision = state.revision;
         let begun = core.env.clock.now();
-        let is_due = scanned.is_none_or(|(last, again)| last != revision || begun >= again);
+        let is_due =
+            core.global.is_finishing() || scanned.is_none_or(|(last, again)| last != revision || begun >= again);
         if is_due && let Some(steps) = plan_and_start(&core, state).await {
             let now = core.env.clock.now();
             scanned = Some((revision, now + RESCAN_EVERY));

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_node::background::global::finish::{finish_uploads, report_missing};
 use cairn_node::background::member::seek::seek;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::config::Config;
@@ -139,6 +140,12 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         _ = signals.next() => {
             tracing::info!("shutting down on a signal");
             let _ = sd_notify::notify(&[NotifyState::Stopping]);
+            tokio::select! {
+                () = finish_uploads(&node.core) => {}
+                _ = signals.next() => {}
+                _ = stop.wait() => {}
+            }
+            report_missing(&node.core).await;
             stop.end();
             node.run().await
         }

@@ -1,0 +1,98 @@
+//! Finishes a node's uploads before it stops. Its disk may never return, as on a spot instance.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_store::id::SegmentId;
+use cairn_store::meta::State;
+use cairn_store::plan::archive::lag::newest_archived;
+use cairn_store::plan::archive::{Rule, waits};
+use cairn_store::segment::Version;
+
+use crate::cluster::planning::backlog;
+use crate::core::Core;
+
+/// Number of times that the node waits for all pending versions. The second round covers the last save of an
+/// application that stops together with the node. One that keeps saving must not hold up the stop.
+const ROUNDS: usize = 2;
+/// Interval between two checks of the pending versions.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which a follower waits for the newest commits.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of missing versions that are logged by name.
+const NAMED_MAX: usize = 100;
+
+/// Waits for this node's uploads, for at most `global.stop_timeout`. The node serves requests meanwhile.
+pub async fn finish_uploads(core: &Core) {
+    if core.global.objects().is_none() {
+        return;
+    }
+    core.global.begin_finishing();
+    let timeout = core.limits.archive_at_stop;
+    let rounds = async {
+        for _ in 0..ROUNDS {
+            // Without a quorum, the node's own state is the best that it has.
+            let _ = core.cluster.read(core.env.clock.now() + READ_TIMEOUT).await;
+            let targets: BTreeMap<_, _> = pending(core, core.now().state).await.into_iter().collect();
+            if targets.is_empty() {
+                return;
+            }
+            tracing::info!(names = targets.len(), ?timeout, "finishing the uploads to global storage");
+            core.global.wait_for_first_check().await;
+            while core.global.reached().is_ok() && !has_reached(core, &targets).await {
+                core.env.clock.sleep(CHECK_INTERVAL).await;
+            }
+        }
+    };
+    core.env.timeout(timeout, rounds).await;
+}
+
+/// Logs the versions that this node leaves without an upload.
+pub async fn report_missing(core: &Core) {
+    if core.global.objects().is_none() {
+        return;
+    }
+    let state = core.now().state;
+    let missing = pending(core, state.clone()).await;
+    let named = missing.iter().filter_map(|(id, version)| Some((&state.segments.get(id)?.name, version)));
+    for (name, version) in named.take(NAMED_MAX) {
+        tracing::warn!(%name, %version, "a version is not in global storage");
+    }
+    if !missing.is_empty() {
+        tracing::warn!(
+            versions = missing.len(),
+            error = core.global.last_failure(),
+            "stopping with unfinished uploads; keep this node's disk until they are done, and see global.stop_timeout"
+        );
+    }
+}
+
+/// Returns whether only versions after the `targets` are pending, and none of those stands in for its target.
+async fn has_reached(core: &Core, targets: &BTreeMap<SegmentId, Version>) -> bool {
+    let mut state = core.now().state;
+    state.segments = targets.keys().filter_map(|id| Some((*id, state.segments.get(id)?.clone()))).collect();
+    let rule = core.global.archive_rule(&state, false);
+    pending(core, state.clone()).await.iter().all(|(id, version)| {
+        targets.get(id).is_none_or(|target| version > target && newest_archived(state.archive(*id), &rule) >= *target)
+    })
+}
+
+/// Returns the waiting versions that are assigned to this node, or all of them if no other member can upload.
+async fn pending(core: &Core, state: State) -> BTreeSet<(SegmentId, Version)> {
+    let me = core.me();
+    let rule = Rule { me: Some(me), most: usize::MAX, ..core.global.archive_rule(&state, false) };
+    let has_other_uploader =
+        state.tiers.keys().any(|node| *node != me && state.is_up(*node) && core.global.is_writable_by(&state, *node));
+    let scan = move || {
+        if has_other_uploader {
+            return backlog(&state, &rule).steps.iter().map(|step| (step.segment, step.version)).collect();
+        }
+        let all = state
+            .segments
+            .values()
+            .flat_map(|segment| segment.versions.keys().map(move |version| (segment, *version)));
+        let waiting = all.filter(|(segment, version)| waits(segment, *version, state.archive(segment.id), &rule));
+        waiting.map(|(segment, version)| (segment.id, version)).collect()
+    };
+    core.env.blocking(scan).await.unwrap_or_default()
+}
