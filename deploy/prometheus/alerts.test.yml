@@ -91,3 +91,46 @@ tests:
         exp_alerts:
           - exp_labels: { job: a, severity: critical }
             exp_annotations: { summary: "Versions that cannot be loaded now: 7. See `cairn cluster health`." }
+
+  - name: each warning raises one alert, and so does an upload that new saves keep replacing
+    interval: 1m
+    input_series:
+      - { series: 'cairn_global_backlog_seconds{job="a", instance="n1"}', values: 1x6 }
+      - { series: 'cairn_global_unarchived_seconds{job="a", instance="n1"}', values: 3601+60x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="bypass"}', values: 1x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="no_version"}', values: 2x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="moved_aside"}', values: 3x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="fragile_quorum"}', values: 4x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="rarely_syncs"}', values: 5x6 }
+    alert_rule_test:
+      - { alertname: CairnAppNoVersion, eval_time: 4m, exp_alerts: [] }
+      - alertname: CairnAppBypass
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations: { summary: "Applications whose mount a process bypasses: 1. See `cairn apps`." }
+      - alertname: CairnAppNoVersion
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications that have no version: 2. See `cairn apps`." }
+      - alertname: CairnAppMovedAside
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications with files that were moved aside: 3. See `cairn apps`." }
+      - alertname: CairnAppFragileQuorum
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications whose standby depends on one machine for a quorum: 4. See `cairn apps`." }
+      - alertname: CairnAppRarelySyncs
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications under --sync that hardly ever sync: 5. See `cairn apps`." }
+      - alertname: CairnUploadsBehind
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Uploads to global storage are behind. See `cairn global status`." }

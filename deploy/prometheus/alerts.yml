@@ -100,6 +100,39 @@ groups:
         annotations:
           summary: "Applications in maintenance for over an hour: {{ $value }}. See `cairn apps`."
 
+      - alert: CairnAppBypass
+        expr: max by (job) (cairn_apps_warnings{type="bypass"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Applications whose mount a process bypasses: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppNoVersion
+        expr: max by (job) (cairn_apps_warnings{type="no_version"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications that have no version: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppMovedAside
+        expr: max by (job) (cairn_apps_warnings{type="moved_aside"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications with files that were moved aside: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppFragileQuorum
+        expr: max by (job) (cairn_apps_warnings{type="fragile_quorum"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications whose standby depends on one machine for a quorum: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppRarelySyncs
+        expr: max by (job) (cairn_apps_warnings{type="rarely_syncs"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications under --sync that hardly ever sync: {{ $value }}. See `cairn apps`."
+
       - alert: CairnAgentCannotSave
         # Nodes of 0.2.0 report only this. It also names the machine.
         expr: cairn_agents_overdue > 0
@@ -122,7 +155,8 @@ groups:
           summary: "{{ $labels.instance }} has less than 2 GiB for copies, or will be full within a day."
 
       - alert: CairnUploadsBehind
-        expr: max by (job) (cairn_global_backlog_seconds) > 600
+        # A name that is saved often always has a young version waiting, and rests between its uploads.
+        expr: max by (job) (cairn_global_backlog_seconds) > 600 or max by (job) (cairn_global_unarchived_seconds) > 3600
         for: 5m
         labels: { severity: warning }
         annotations:

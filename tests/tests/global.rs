@@ -7,3 +7,4 @@ mod recovery;
 mod s3;
 mod s3_deviations;
 mod seaweed;
+mod stops;

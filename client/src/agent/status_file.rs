@@ -36,6 +36,8 @@ pub const FILE_BYTES: usize = 4096;
 /// Maximum length of a reason, in bytes. [`AgentStatus::encode`] truncates longer ones and [`AgentStatus::decode`]
 /// rejects them.
 pub const REASON_BYTES_MAX: usize = 1024;
+/// Maximum length of a path in [`Evidence`], in bytes.
+const PATH_BYTES_MAX: usize = 160;
 /// Maximum number of status files that [`read_all`] reads.
 pub const AGENTS_MAX: usize = 1024;
 /// Maximum number of directory entries that [`read_all`] scans. The spool also holds the files of applications.
@@ -79,6 +81,30 @@ pub struct AgentStatus {
     pub reason: Option<String>,
     /// The agent's stage and its command. `None` for an agent of release 0.2.0.
     pub activity: Option<Activity>,
+    /// The agent's evidence. An agent before release 0.4.0 has none.
+    pub evidence: Evidence,
+}
+
+/// The facts that show whether the application's writes are safe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evidence {
+    /// A version that has every write before this time. `None` if it is unknown which writes are saved.
+    pub proof: Option<(Version, WallTime)>,
+    /// A file that another process writes below the mount, relative to the state.
+    pub bypass: Option<String>,
+    /// A former state that may have unsaved changes, and still exists beside the path.
+    pub moved_aside: Option<String>,
+    /// Whether the command runs with `--sync`, and writes but hardly ever calls fsync.
+    pub rarely_syncs: bool,
+}
+
+impl Evidence {
+    /// Returns the evidence with paths that are short and safe to print.
+    fn printable(&self) -> Self {
+        let path = |path: &Option<String>| path.as_deref().map(|path| one_line(path, PATH_BYTES_MAX));
+        Self { bypass: path(&self.bypass), moved_aside: path(&self.moved_aside), ..*self }
+    }
 }
 
 /// The part of a status that release 0.3.0 has added.
@@ -133,6 +159,7 @@ impl AgentStatus {
             failed_saves: BTreeMap::new(),
             reason: None,
             activity: None,
+            evidence: Evidence::default(),
         }
     }
 
@@ -167,8 +194,9 @@ impl AgentStatus {
             saved_at_ms: self.saved_at.map(|at| at.0),
             unsaved_since_ms: self.unsaved_since.map(|at| at.0),
             failed_saves: self.failed_saves.clone(),
-            reason: self.reason.as_deref().map(one_line),
+            reason: self.reason.as_deref().map(|reason| one_line(reason, REASON_BYTES_MAX)),
             activity: self.activity,
+            evidence: self.evidence.printable(),
         };
         Ok(serde_json::to_string(&fields)?)
     }
@@ -207,9 +235,9 @@ impl AgentStatus {
         if json.len() > FILE_BYTES {
             return None;
         }
-        let Fields { name, every_ms, saved_at_ms, unsaved_since_ms, mut failed_saves, reason, activity } =
+        let Fields { name, every_ms, saved_at_ms, unsaved_since_ms, mut failed_saves, reason, activity, evidence } =
             serde_json::from_str(json).ok()?;
-        if reason.as_ref().is_some_and(|reason| *reason != one_line(reason)) {
+        if reason.as_ref().is_some_and(|reason| *reason != one_line(reason, REASON_BYTES_MAX)) {
             return None;
         }
         failed_saves.retain(|code, _| CODES.contains(&code.as_str()));
@@ -221,6 +249,7 @@ impl AgentStatus {
             failed_saves,
             reason,
             activity,
+            evidence: evidence.printable(),
         })
     }
 }
@@ -241,14 +270,15 @@ struct Fields {
     failed_saves: BTreeMap<String, u64>,
     reason: Option<String>,
     activity: Option<Activity>,
+    #[serde(default)]
+    evidence: Evidence,
 }
 
-/// Replaces control characters, which could affect a terminal or add lines to a log, and truncates the text to
-/// [`REASON_BYTES_MAX`].
-fn one_line(text: &str) -> String {
+/// Replaces control characters, which could affect a terminal or add lines to a log, and truncates the text.
+fn one_line(text: &str, bytes_max: usize) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
-    let mut line: String = text.chars().take(REASON_BYTES_MAX).map(plain).collect();
-    while line.len() > REASON_BYTES_MAX {
+    let mut line: String = text.chars().take(bytes_max).map(plain).collect();
+    while line.len() > bytes_max {
         line.pop();
     }
     line

@@ -254,7 +254,8 @@ fn free_name(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns the names of the copies of a path that exist, in any order.
-fn copies(path: &Path) -> Vec<PathBuf> {
+#[doc(hidden)]
+pub fn copies(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder_of(path)).into_iter().flatten().flatten();
     let names: BTreeSet<OsString> = entries.map(|entry| entry.file_name()).collect();
     let exists = |copy: &PathBuf| {

@@ -36,11 +36,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use cluster::{
-    ClusterStatus, Health, JoinRequest, Joined, NodeInfo, NodeState, PeerInfo, Repair, RepairKind, RepairState,
-    Repairs,
+    ClusterStatus, Health, HealthReport, JoinRequest, Joined, NodeInfo, NodeState, PeerInfo, Repair, RepairKind,
+    RepairState, Repairs,
 };
 pub use error::{Code, Error, Outcome};
-pub use global::{GlobalStatus, TierNode};
+pub use global::{GlobalOverview, GlobalStatus, TierNode};
 pub use member::{Block, Drain, Loss, Removal, RemoveNodeRequest};
 pub use recovery::{Adopted, Adoption, Leftover, Recovery, RestoreRequest};
 pub use segment::{

@@ -19,9 +19,9 @@ use crate::protocol::api::short::{
 };
 use crate::protocol::api::upgrade::{Admitted, CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade, Upgrade};
 use crate::protocol::api::{
-    ClusterStatus, Drain, Error, GlobalStatus, Health, Hello, Joined, ListRequest, NodeInfo, PAGE_MAX, PeerInfo,
-    PinRequest, Progress, Recovery, ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs,
-    RestoreRequest, SegmentDetail, SegmentSummary, UnpinRequest,
+    ClusterStatus, Drain, Error, GlobalOverview, GlobalStatus, Health, HealthReport, Hello, Joined, ListRequest,
+    NodeInfo, PAGE_MAX, PeerInfo, PinRequest, Progress, Recovery, ReleaseRequest, Removal, RemoveNodeRequest,
+    RemoveRequest, RenewRequest, Repairs, RestoreRequest, SegmentDetail, SegmentSummary, UnpinRequest,
 };
 
 /// Minimum time-out of a health request. The node first waits for a quorum.
@@ -118,6 +118,12 @@ impl Client {
 
     /// Returns the reasons why the cluster is unhealthy, according to the node that replies.
     pub async fn health(&self) -> Result<Health, Error> {
+        Ok(Health { reasons: self.health_report().await?.reasons })
+    }
+
+    /// Works like [`Client::health`], and also returns the warnings.
+    #[doc(hidden)]
+    pub async fn health_report(&self) -> Result<HealthReport, Error> {
         self.send_within(self.share().max(HEALTH_MIN).min(self.timeout()), &CheckHealth {}).await
     }
 
@@ -224,6 +230,12 @@ impl Client {
 
     /// Returns the status of global storage: the nodes that can reach it, its contents and pending uploads.
     pub async fn global(&self) -> Result<GlobalStatus, Error> {
+        Ok(self.global_overview().await?.status)
+    }
+
+    /// Works like [`Client::global`], and also returns how far global storage is behind.
+    #[doc(hidden)]
+    pub async fn global_overview(&self) -> Result<GlobalOverview, Error> {
         self.send(&ShowGlobal { wait: self.wait() }).await
     }
 

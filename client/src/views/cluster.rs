@@ -332,11 +332,18 @@ impl View for Status<'_> {
 pub struct Health {
     pub healthy: bool,
     reasons: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl Health {
-    pub fn new(reasons: Vec<String>) -> Self {
-        Self { healthy: reasons.is_empty(), reasons }
+    pub fn new(api::HealthReport { reasons, warnings }: api::HealthReport) -> Self {
+        Self { healthy: reasons.is_empty(), reasons, warnings }
+    }
+
+    /// Returns the lines for stderr. They are not in the table, because scripts compare that with `healthy`.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        self.warnings.iter().map(|warning| format!("warning: {}", escaped(warning)))
     }
 }
 

@@ -27,11 +27,12 @@ pub struct GlobalStatus<'a> {
     waiting: u64,
     waiting_bytes: u64,
     oldest_ms: Option<u64>,
+    unarchived_ms: Option<u64>,
     nodes: Vec<TierNode<'a>>,
 }
 
 impl<'a> GlobalStatus<'a> {
-    pub fn new(status: &'a api::GlobalStatus) -> Self {
+    pub fn new(api::GlobalOverview { status, unarchived_for }: &'a api::GlobalOverview) -> Self {
         let node = |node: &'a api::TierNode| TierNode {
             node: &node.node,
             reached: node.tier.is_some(),
@@ -48,6 +49,7 @@ impl<'a> GlobalStatus<'a> {
             waiting: status.waiting,
             waiting_bytes: status.waiting_bytes,
             oldest_ms: status.oldest.map(millis),
+            unarchived_ms: unarchived_for.map(millis),
             nodes: status.nodes.iter().map(node).collect(),
         }
     }
@@ -62,6 +64,7 @@ impl View for GlobalStatus<'_> {
             ("default policy", self.archive.clone()),
             ("archived", format!("{}, {}", versions(self.archived), bytes(self.archived_bytes))),
             ("waiting", format!("{}, {}{oldest}", versions(self.waiting), bytes(self.waiting_bytes))),
+            ("behind by", or_dash(self.unarchived_ms.map(super::span))),
             ("lost", self.lost.to_string()),
         ]);
         if self.nodes.is_empty() {

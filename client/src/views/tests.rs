@@ -333,8 +333,13 @@ fn nodes_and_the_cluster_print_every_key() {
             "{reason}"
         );
     }
-    assert_eq!(json(&Health::new(vec![])), json!({"healthy": true, "reasons": []}));
-    assert_eq!(json(&Health::new(vec!["n2 is down".into()])), json!({"healthy": false, "reasons": ["n2 is down"]}));
+    let health = |reasons, warnings| json(&Health::new(api::HealthReport { reasons, warnings }));
+    assert_eq!(
+        health(vec![], vec!["a risk".into()]),
+        json!({"healthy": true, "reasons": [], "warnings": ["a risk"]})
+    );
+    assert_eq!(health(vec![], vec![]), json!({"healthy": true, "reasons": []}));
+    assert_eq!(health(vec!["n2 is down".into()], vec![]), json!({"healthy": false, "reasons": ["n2 is down"]}));
 }
 
 #[test]
@@ -429,6 +434,6 @@ fn global_status_counts_one_version_in_the_singular() {
         waiting_bytes: 10,
         oldest: None,
     };
-    let table = GlobalStatus::new(&status).table();
+    let table = GlobalStatus::new(&api::GlobalOverview { status, unarchived_for: None }).table();
     assert!(table.contains("1 version, 5 B") && table.contains("2 versions, 10 B"), "{table}");
 }

@@ -14,6 +14,7 @@ use cairn_store::plan::place::Candidate;
 use cairn_store::plan::repair::Step;
 use cairn_store::plan::{archive, repair};
 use cairn_store::segment::{Copy, CopyState, Segment, Version, VersionRecord};
+use cairn_store::time::WallTime;
 
 /// Returns all members as placement candidates.
 pub fn candidates(state: &State) -> Vec<Candidate> {
@@ -143,6 +144,12 @@ pub fn backlog(state: &State, rule: &archive::Rule) -> archive::Plan {
         })
         .collect();
     archive::plan(&sites, state.segments.values().map(|segment| (segment.as_ref(), state.archive(segment.id))), rule)
+}
+
+/// Returns the age of the oldest save that global storage still has to receive. `None` without global storage.
+pub(crate) fn unarchived_for(state: &State, rule: &archive::Rule, now: WallTime) -> Option<Duration> {
+    let lag = |segment: &Arc<Segment>| archive::lag::unarchived_for(segment, state.archive(segment.id), rule, now);
+    (!state.tiers.is_empty()).then(|| state.segments.values().map(lag).max().unwrap_or_default())
 }
 
 /// Returns whether new global storage lacks one of a segment's archived versions that a live holder can supply.

@@ -8,6 +8,7 @@ use cairn_client::agent::status_file::{AGENTS_MAX, AgentStatus};
 use cairn_client::protocol::api::apps::App;
 use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::name::Name;
+use cairn_store::segment::Version;
 use cairn_store::time::WallTime;
 
 use crate::raft::rpc::MemberStatus;
@@ -33,6 +34,16 @@ pub(crate) struct Assessment {
     /// Number of the other applications.
     pub(crate) inactive: usize,
     pub(crate) gaps: BTreeMap<SegmentId, Gaps>,
+    pub(crate) proofs: BTreeMap<SegmentId, Proofs>,
+}
+
+/// The proofs that this node has seen for one application: at most one for each kept version, and the newest.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Proofs {
+    /// The time of the assessment, by this node's clock.
+    pub(crate) at: Duration,
+    /// Each version, and all later ones, have every write that was older than this at that time.
+    pub(crate) ages: BTreeMap<Version, Duration>,
 }
 
 /// The times, by this node's clock, since which each assessment has found an application without a part.
@@ -40,13 +51,14 @@ pub(crate) struct Assessment {
 pub(crate) struct Gaps {
     pub(crate) command: Option<Duration>,
     pub(crate) standby: Option<Duration>,
+    pub(crate) version: Option<Duration>,
 }
 
 /// A validated [`MemberStatus`].
 #[derive(Debug)]
 pub(crate) struct MemberReport {
-    /// Time of arrival, by this node's clock.
-    pub(crate) received: Duration,
+    /// Time of the request, by this node's clock. The report is no older than that.
+    pub(crate) requested: Duration,
     /// The member's wall clock. Its agents' times are compared only with this one, so clocks need not agree.
     pub(crate) clock: WallTime,
     pub(crate) release: String,
@@ -56,10 +68,10 @@ pub(crate) struct MemberReport {
 
 impl MemberReport {
     /// Drops the agents whose status is invalid or stale, and those beyond [`AGENTS_MAX`].
-    pub(crate) fn new(status: &MemberStatus, received: Duration) -> Self {
+    pub(crate) fn new(status: &MemberStatus, requested: Duration) -> Self {
         let agents = status.agents.iter().take(AGENTS_MAX).filter_map(|json| AgentStatus::from_json(json));
         Self {
-            received,
+            requested,
             clock: status.clock,
             release: status.release.chars().filter(char::is_ascii_graphic).take(RELEASE_CHARS_MAX).collect(),
             free_bytes: status.free_bytes,

@@ -33,6 +33,8 @@ pub(crate) struct Survey {
     pub(crate) repairs: Repairs,
     /// The pending uploads.
     pub(crate) backlog: Plan,
+    /// Age of the oldest save that global storage still has to receive.
+    pub(crate) unarchived_for: Duration,
     /// Number of corrupt and missing objects in global storage.
     pub(crate) lost_objects: usize,
     /// Number of objects in global storage that the cluster no longer uses.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A node asks the other members when it gets a request, and periodically, so that it knows how long a problem has
-//! lasted. `judge` derives states and alarms without IO.
+//! lasted. `judge` derives states, ages, alarms and warnings without IO.
 
 mod judge;
 
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::api::apps::{AlarmKind, Apps, ListApps};
+use cairn_client::protocol::api::apps::{AlarmKind, Apps, ListApps, Warning, WarningKind};
 use cairn_client::protocol::api::{Error, PAGE_MAX};
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
@@ -24,6 +24,7 @@ use cairn_store::node::Role;
 use futures::future::join_all;
 
 use self::judge::Judge;
+use super::members::status::voters;
 use super::{Service, survey};
 use crate::core::Core;
 use crate::core::applications::{Assessment, MemberReport};
@@ -35,7 +36,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The interval for each member. A node of a large cluster thus sends 10 requests per second on average.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(100);
-/// Maximum number of applications that a health report names for each kind of alarm. The rest are only counted.
+/// Maximum number of applications that a health report names for each kind of problem. The rest are only counted.
 const NAMED_MAX: usize = 3;
 
 impl Service {
@@ -75,6 +76,7 @@ pub(super) fn select(core: &Core, assessment: &Assessment, is_listed: impl Fn(&N
         apps: names.into_iter().take(limit).map(app).collect(),
         silent_nodes: silent.map(|member| member.profile.name.clone()).collect(),
         needs_upgrade: state.level < Level::APPLICATIONS,
+        has_global_storage: !state.tiers.is_empty(),
     }
 }
 
@@ -82,16 +84,16 @@ pub(super) fn select(core: &Core, assessment: &Assessment, is_listed: impl Fn(&N
 pub(super) async fn assess(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment> {
     let last = || core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner);
     let compute = async {
+        let asked = core.env.clock.now();
         let statuses = gather(core).await;
         let before = last().clone();
         let node = core.clone();
         let judged = core.env.blocking(move || {
             let state = node.now().state;
-            let now = node.env.clock.now();
             let mut reports = before.reports.clone();
-            reports.extend(statuses.iter().map(|(id, status)| (*id, Arc::new(MemberReport::new(status, now)))));
+            reports.extend(statuses.iter().map(|(id, status)| (*id, Arc::new(MemberReport::new(status, asked)))));
             reports.retain(|id, _| state.members.contains_key(id));
-            Arc::new(judge_of(&node, &state, &reports, has_quorum).assess(&before.gaps))
+            Arc::new(judge_of(&node, &state, &reports, has_quorum).assess(&before))
         });
         // The work fails only while the node stops.
         if let Ok(assessment) = judged.await {
@@ -108,7 +110,14 @@ fn judge_of<'a>(
     reports: &'a BTreeMap<NodeId, Arc<MemberReport>>,
     has_quorum: bool,
 ) -> Judge<'a> {
-    Judge { state, reports, has_quorum, now: core.env.clock.now(), wall: core.env.clock.wall() }
+    Judge {
+        state,
+        voters: voters(&core.now()),
+        reports,
+        has_quorum,
+        now: core.env.clock.now(),
+        wall: core.env.clock.wall(),
+    }
 }
 
 /// Returns the status of this node, and of each member that is up and replies.
@@ -132,13 +141,11 @@ pub(super) fn own_status(core: &Core) -> MemberStatus {
     }
 }
 
-/// Returns the lines of `cairn cluster health`. Without `with_names`, the applications are only counted.
+/// Returns the reasons of `cairn cluster health`. Without `with_names`, the applications are only counted.
 pub(super) fn reasons(assessment: &Assessment, with_names: bool) -> Vec<String> {
     let mut reasons = Vec::new();
     for kind in AlarmKind::ALL {
-        let mut alarms = assessment.active.values().flat_map(|app| &app.alarms).filter(|alarm| alarm.kind == kind);
-        let (named, rest) = if with_names { (NAMED_MAX, "more") } else { (0, "in all") };
-        reasons.extend(alarms.by_ref().take(named).map(|alarm| alarm.message.clone()));
+        let alarms = assessment.active.values().flat_map(|app| &app.alarms).filter(|alarm| alarm.kind == kind);
         let what = match kind {
             AlarmKind::RunsNowhere => "that run nowhere",
             AlarmKind::NotSaved => "whose state has not been saved",
@@ -147,11 +154,34 @@ pub(super) fn reasons(assessment: &Assessment, with_names: bool) -> Vec<String> 
             AlarmKind::Unplaceable => "whose placement excludes every node",
             AlarmKind::LongMaintenance => "in a long maintenance",
         };
-        if let count @ 1.. = alarms.count() {
-            reasons.push(format!("applications {what}: {count} {rest}"));
-        }
+        reasons.extend(summarise(what, alarms.map(|alarm| &alarm.message), with_names));
     }
+    reasons.extend(warning_lines(assessment, with_names, |warning| warning.fails_health));
     reasons
+}
+
+/// Returns the warnings of `cairn cluster health` that are not among its reasons.
+pub(super) fn warnings(assessment: &Assessment, with_names: bool) -> Vec<String> {
+    warning_lines(assessment, with_names, |warning| !warning.fails_health)
+}
+
+fn warning_lines(assessment: &Assessment, with_names: bool, is_listed: fn(&Warning) -> bool) -> Vec<String> {
+    let lines = |kind: WarningKind| {
+        let all = assessment.active.values().flat_map(|app| &app.warnings);
+        let listed = all.filter(|warning| warning.kind == kind && is_listed(warning));
+        summarise(&format!("with the warning {}", kind.as_str()), listed.map(|warning| &warning.message), with_names)
+    };
+    WarningKind::ALL.into_iter().flat_map(lines).collect()
+}
+
+/// Returns the first messages about one kind of problem, and a line that counts the rest.
+fn summarise<'a>(what: &str, mut messages: impl Iterator<Item = &'a String>, with_names: bool) -> Vec<String> {
+    let (named, rest) = if with_names { (NAMED_MAX, "more") } else { (0, "in all") };
+    let mut lines: Vec<String> = messages.by_ref().take(named).cloned().collect();
+    if let count @ 1.. = messages.count() {
+        lines.push(format!("applications {what}: {count} {rest}"));
+    }
+    lines
 }
 
 /// Assesses the applications and prepares the survey of the segments periodically, until the node stops.

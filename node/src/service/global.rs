@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Error, GlobalStatus, TierNode};
+use cairn_client::protocol::api::{Error, GlobalOverview, GlobalStatus, TierNode};
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 use cairn_store::meta::State;
-use cairn_store::plan::archive::Plan;
 use cairn_store::segment::CopyState;
 use futures::StreamExt;
 
 use super::Service;
-use crate::cluster::planning::backlog;
+use crate::cluster::planning::{backlog, unarchived_for};
 use crate::core::survey::Survey;
 use crate::raft::rpc::{self, GlobalReport};
 
@@ -23,7 +22,7 @@ const CONCURRENT_REQUESTS: usize = 32;
 const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 
 impl Service {
-    pub(super) async fn global_status(&self, wait: Duration) -> Result<GlobalStatus, Error> {
+    pub(super) async fn global_status(&self, wait: Duration) -> Result<GlobalOverview, Error> {
         let core = &self.core;
         let state = core.cluster.read(self.deadline(wait)).await?.state;
         let members: Vec<NodeId> = state.tiers.keys().copied().collect();
@@ -47,9 +46,14 @@ impl Service {
             })
         });
         let nodes = nodes.collect();
-        let (plan, totals, oldest) = self.count_tier(&state).await?;
+        let rule = core.global.archive_rule(&state, false);
+        let now = core.env.clock.wall();
+        let scanned = state.clone();
+        let scan = move || (backlog(&scanned, &rule), Totals::of(&scanned), unarchived_for(&scanned, &rule, now));
+        let (plan, totals, unarchived_for) = self.blocking(scan).await?;
+        let oldest = plan.oldest.map(|oldest| Duration::from_millis(now.0.saturating_sub(oldest.0)));
         let any = !state.tiers.is_empty();
-        Ok(GlobalStatus {
+        let status = GlobalStatus {
             tier: state.tier(),
             archive: core.limits.archive,
             nodes,
@@ -59,7 +63,8 @@ impl Service {
             waiting: if any { plan.waiting } else { 0 },
             waiting_bytes: if any { plan.bytes } else { 0 },
             oldest: oldest.filter(|_| any),
-        })
+        };
+        Ok(GlobalOverview { status, unarchived_for })
     }
 
     /// Returns the health problems of global storage that this node knows of. Its errors may name the bucket.
@@ -102,15 +107,6 @@ impl Service {
             reasons.push(format!("{} objects in global storage are corrupt or missing", survey.lost_objects));
         }
         reasons
-    }
-
-    /// Returns the upload backlog, the totals of global storage, and the age of the oldest waiting version.
-    async fn count_tier(&self, state: &State) -> Result<(Plan, Totals, Option<Duration>), Error> {
-        let (rule, now, scanned) =
-            (self.core.global.archive_rule(state, false), self.core.env.clock.wall(), state.clone());
-        let (plan, totals) = self.blocking(move || (backlog(&scanned, &rule), Totals::of(&scanned))).await?;
-        let oldest = plan.oldest.map(|oldest| Duration::from_millis(now.0.saturating_sub(oldest.0)));
-        Ok((plan, totals, oldest))
     }
 }
 

@@ -13,7 +13,7 @@ use cairn_store::plan::archive::{self, Plan, Rule};
 use cairn_store::segment::{CopyState, Segment, VersionRecord};
 
 use super::repairs;
-use crate::cluster::planning::{backlog, deferral, deferred};
+use crate::cluster::planning::{backlog, deferral, deferred, unarchived_for};
 use crate::core::Core;
 use crate::core::census::Census;
 use crate::core::survey::{Finding, Survey, SurveyCache};
@@ -107,6 +107,7 @@ fn examine(core: &Core, unsettled: &State) -> Survey {
         unreadable,
         repairs: repairs::describe(unsettled, after),
         backlog: if unsettled.tiers.is_empty() { Plan::default() } else { backlog(unsettled, &rule) },
+        unarchived_for: unarchived_for(unsettled, &rule, core.env.clock.wall()).unwrap_or_default(),
         lost_objects: segments().map(|segment| lost_objects(unsettled, segment)).sum(),
         former_objects: segments().map(|segment| former_objects(unsettled, &rule, segment)).sum(),
         lacking: lacking.take(LACKING_MAX).map(|segment| segment.id).collect(),

@@ -93,7 +93,7 @@ impl Cairn for Service {
 
     async fn health(self, _: Context) -> Health {
         // The reply has no place for an error.
-        CheckHealth {}.handle(&self).await.unwrap_or_else(|error| {
+        CheckHealth {}.handle(&self).await.map(|report| Health { reasons: report.reasons }).unwrap_or_else(|error| {
             let prefix = if error.retryable { "" } else { HEALTH_DENIED };
             Health { reasons: vec![format!("{prefix}{error}")] }
         })
@@ -151,7 +151,7 @@ impl Cairn for Service {
     }
 
     async fn global(self, _: Context, wait: Duration) -> Result<GlobalStatus, Error> {
-        ShowGlobal { wait }.handle(&self).await
+        Ok(ShowGlobal { wait }.handle(&self).await?.status)
     }
 
     async fn resume(self, _: Context, wait: Duration) -> Result<(), Error> {

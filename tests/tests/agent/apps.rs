@@ -64,6 +64,33 @@ fn node_without_agents_reports_running_killed_and_stopped_applications() {
 }
 
 #[test]
+fn ages_and_warnings_reach_apps_health_and_metrics() {
+    let cluster = prepared::start(3, 0, &[]);
+    let _blank = start(&cluster, "n1", "blank", &LEASE, "exec sleep 600");
+    let blank = until_app(&cluster, "blank", |app| app["warnings"][0]["type"] == "no_version");
+    assert_eq!(json!([blank["unsaved_ms"], blank["checked_ms"], blank["unreplicated_ms"]]), json!([0, null, null]));
+
+    let _owner = start(&cluster, "n1", "web", &LEASE, COUNTER);
+    until_app(&cluster, "web", |app| app["checked_ms"].is_u64() && app["unreplicated_ms"] == app["checked_ms"]);
+    let aside = cluster.scratch().join("web-on-n2.replaced");
+    fs::write(cluster.scratch().join("web-on-n2"), "7").unwrap();
+    let _standby = start(&cluster, "n2", "web", &LEASE, COUNTER);
+    cairn(&cluster, "n3", "move web --to n2").expect(0);
+    let web =
+        until_app(&cluster, "web", |app| app["warnings"][0]["type"] == "moved_aside" && app["checked_ms"].is_u64());
+    let health = cairn(&cluster, "n3", "cluster health").json();
+    assert!(health["warnings"].as_array().unwrap().contains(&web["warnings"][0]["message"]), "{health}");
+    assert_eq!(sample(&cluster, "n3", r#"cairn_apps_warnings{type="moved_aside"}"#), 1.0);
+    let table =
+        Run::of(Command::new(bins::cairn()).args(["--endpoint", &cluster.node("n3").endpoint, "apps"])).text();
+    for part in [" unknown ", " <", "\nwarning: blank has no version", "web-on-n2.replaced on n2"] {
+        assert!(table.contains(part), "{table}");
+    }
+    fs::remove_file(aside).unwrap();
+    until_app(&cluster, "web", |app| app["warnings"] == json!([]));
+}
+
+#[test]
 fn move_waits_for_health_and_fails_without_it() {
     let cluster = prepared::start(3, 0, &[]);
     save(&cluster, "plain", "state");

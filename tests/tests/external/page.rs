@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::status_file::{AgentStatus, StatusFile};
+use cairn_client::agent::status_file::{AgentStatus, Evidence, StatusFile};
 use cairn_store::time::WallTime;
 use cairn_tests::browser::Browser;
 use cairn_tests::lines::{cairn, save};
@@ -40,6 +40,11 @@ fn page_shows_applications_killed_nodes_and_markup_as_text() {
     }
     let mut agent = StatusFile::create(&cluster.node("n1").dir.join("spool"), &name).unwrap();
     let idle = AgentStatus::new(name, Some(Duration::from_secs(1)));
+    let evidence = Evidence { moved_aside: Some(MARKUP.into()), ..Evidence::default() };
+    agent.write(&AgentStatus { evidence, ..idle.clone() }).unwrap();
+    page.until_shown("verdict", "Healthy, with warnings");
+    page.until_shown("reasons", "were moved aside");
+    assert!(page.until_shown("apps", "files moved aside").contains("unknown\tunknown"));
     agent.write(&AgentStatus { unsaved_since: Some(WallTime(0)), reason: Some(MARKUP.into()), ..idle }).unwrap();
     page.until_shown("apps", "not saved");
     page.until_shown("reasons", MARKUP);

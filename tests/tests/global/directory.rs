@@ -449,6 +449,7 @@ fn requests_for_global_storage_fail_when_none_is_configured() {
         "oldest_ms",
         "schema_version",
         "tier",
+        "unarchived_ms",
         "waiting",
         "waiting_bytes",
     ];

@@ -70,6 +70,36 @@ fn a_status_is_read_as_it_was_written() {
     assert_eq!(read, AgentStatus { reason: Some(reason), ..written });
 }
 
+#[test]
+fn the_largest_status_fits_and_its_paths_are_printable() {
+    let text = Some(format!("\n{}", "\"".repeat(FILE_BYTES)));
+    let time = WallTime(u64::MAX);
+    let version = Version(u64::MAX);
+    let written = AgentStatus {
+        name: name(&"a".repeat(255)),
+        saved_at: Some(time),
+        failed_saves: CODES.map(|code| (code.to_owned(), u64::MAX)).into(),
+        reason: text.clone(),
+        activity: Some(Activity {
+            written_at: time,
+            epoch: Some(Epoch(u64::MAX)),
+            started_at: Some(time),
+            pause_ms: Some(u64::MAX),
+            received: Some(version),
+            ..Activity::default()
+        }),
+        evidence: Evidence {
+            proof: Some((version, time)),
+            bypass: text.clone(),
+            moved_aside: text,
+            rarely_syncs: false,
+        },
+        ..status(Some(u64::MAX), Some(u64::MAX))
+    };
+    let read = AgentStatus::decode(&written.encode().unwrap()).unwrap();
+    assert_eq!(read.evidence.bypass, Some(format!(" {}", "\"".repeat(PATH_BYTES_MAX - 1))));
+}
+
 /// Returns a status file with this JSON and a valid checksum.
 fn file_of(json: &str) -> Vec<u8> {
     let mut bytes = format!("{MAGIC} {VERSION} {:08x}\n{json}\n", crc32c::crc32c(json.as_bytes())).into_bytes();

@@ -35,6 +35,9 @@ pub struct Apps {
     /// Whether an unfinished upgrade keeps nodes from reporting their agents.
     #[serde(default)]
     pub needs_upgrade: bool,
+    /// Whether a node of the cluster has global storage.
+    #[serde(default)]
+    pub has_global_storage: bool,
 }
 
 /// A name that has an agent, or has had one.
@@ -58,7 +61,7 @@ pub struct App {
     pub running_for: Option<Duration>,
     /// The result of the health check. `None` if there is no check, or no running command.
     pub health: Option<Check>,
-    /// Age of the oldest unsaved change; zero if there is none. `None` without a report from the owner's agent.
+    /// Time since the agent noticed an unsaved change, or zero. `None` without a report from the owner's agent.
     pub unsaved_for: Option<Duration>,
     /// Length of the last pause. `None` if the command was never paused.
     pub pause: Option<Duration>,
@@ -72,9 +75,31 @@ pub struct App {
     pub standbys: Vec<Standby>,
     /// The problems that need an operator.
     pub alarms: Vec<Alarm>,
+    /// The work that a failure would lose.
+    #[serde(default)]
+    pub exposure: Exposure,
+    /// The reasons why writes are less safe than they seem.
+    #[serde(default)]
+    pub warnings: Vec<Warning>,
+}
+
+/// Upper bounds of the age of the oldest change that a place lacks. `None` means unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exposure {
+    /// The bound for a change that no version has.
+    pub unsaved: Option<Duration>,
+    /// The bound for a change that no other machine has.
+    pub unreplicated: Option<Duration>,
+    /// The bound for a change that global storage lacks. Also `None` without global storage.
+    pub unarchived: Option<Duration>,
 }
 
 impl App {
+    /// Returns a key that sorts applications with alarms first, and those with warnings next.
+    pub fn urgency(&self) -> impl Ord + use<> {
+        (self.alarms.is_empty(), self.warnings.is_empty())
+    }
+
     /// Returns whether the command runs and passes its health check or, without one, has run for 5 s.
     pub fn is_healthy(&self) -> bool {
         self.running_for
@@ -166,7 +191,7 @@ pub struct Alarm {
     pub message: String,
 }
 
-/// The kind of an [`Alarm`].
+/// The kind of an [`Alarm`]. Clients of 0.3.0 cannot read any other, so new kinds belong to [`WarningKind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AlarmKind {
@@ -204,6 +229,55 @@ impl AlarmKind {
             Self::NoStandby => "no_standby",
             Self::Unplaceable => "unplaceable",
             Self::LongMaintenance => "long_maintenance",
+        }
+    }
+}
+
+/// A reason why an application's writes are less safe than they seem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// The kind of risk.
+    #[serde(rename = "type")]
+    pub kind: WarningKind,
+    /// The line in `cairn cluster health`.
+    pub message: String,
+    /// Whether the cluster counts as unhealthy.
+    pub fails_health: bool,
+}
+
+/// The kind of a [`Warning`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WarningKind {
+    /// A process writes the files below the mount.
+    Bypass,
+    /// The command runs, and nothing has ever been saved.
+    NoVersion,
+    /// Files that may have unsaved changes were moved aside.
+    MovedAside,
+    /// There is a standby, but the loss of one machine would end the quorum.
+    FragileQuorum,
+    /// The command runs with `--sync`, and writes but hardly ever syncs.
+    RarelySyncs,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl WarningKind {
+    /// The kinds that this release raises, the most urgent first.
+    pub const ALL: [Self; 5] =
+        [Self::Bypass, Self::NoVersion, Self::MovedAside, Self::FragileQuorum, Self::RarelySyncs];
+
+    /// Returns the word in JSON and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Bypass => "bypass",
+            Self::NoVersion => "no_version",
+            Self::MovedAside => "moved_aside",
+            Self::FragileQuorum => "fragile_quorum",
+            Self::RarelySyncs => "rarely_syncs",
+            Self::Other => "other",
         }
     }
 }

@@ -73,8 +73,8 @@ macro_rules! with_calls {
             short::ListPeers => "list_peers" -> Vec<api::PeerInfo>, reads;
             short::ListRepairs => "list_repairs" -> api::Repairs, reads;
             short::ShowStatus => "show_status" -> api::ClusterStatus, reads;
-            short::ShowGlobal => "show_global" -> api::GlobalStatus, reads;
-            short::CheckHealth => "check_health" -> api::Health, reads;
+            short::ShowGlobal => "show_global" -> api::GlobalOverview, reads;
+            short::CheckHealth => "check_health" -> api::HealthReport, reads;
             short::CheckStop => "check_stop" -> api::Health, reads;
             short::SetDrain => "set_drain" -> (), changes;
             short::ShowDrain => "show_drain" -> api::Drain, reads;

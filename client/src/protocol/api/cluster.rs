@@ -92,6 +92,16 @@ pub struct Health {
     pub reasons: Vec<String>,
 }
 
+/// [`Health`], with the fields that its frozen form cannot have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthReport {
+    /// One message for each problem. The cluster is healthy if there is none.
+    pub reasons: Vec<String>,
+    /// One message for each risk that does not make the cluster unhealthy.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
 /// A member, as seen from the node that received the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerInfo {

@@ -30,6 +30,17 @@ pub struct GlobalStatus {
     pub oldest: Option<Duration>,
 }
 
+/// [`GlobalStatus`], with the fields that its frozen form cannot have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GlobalOverview {
+    /// The fields of release 0.1.0.
+    #[serde(flatten)]
+    pub status: GlobalStatus,
+    /// Age of the oldest save that global storage lacks, among the names that await an upload; zero if none does.
+    /// `None` without global storage, and from a node before release 0.4.0.
+    pub unarchived_for: Option<Duration>,
+}
+
 /// A node that has global storage configured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierNode {

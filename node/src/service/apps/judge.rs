@@ -2,20 +2,25 @@
 //!
 //! Any local application can write a status file. A status therefore describes the command only if it comes from the
 //! owner's node and names the current epoch. Every other agent counts as a standby.
+//!
+//! `exposure` bounds the work that a failure would lose. `warnings` finds the risks that raise no alarm.
 
+mod exposure;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::status_file::{AgentStatus, Stage};
-use cairn_client::protocol::api::apps::{Alarm, AlarmKind, App, AppState, Standby};
+use cairn_client::protocol::api::apps::{Alarm, AlarmKind, App, AppState, Exposure, Standby};
 use cairn_client::views;
 use cairn_store::application::{Application, FellBack};
-use cairn_store::id::{NodeId, SegmentId};
+use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
@@ -45,6 +50,7 @@ const STANDBYS_MAX: usize = 16;
 /// The inputs of an assessment.
 pub(super) struct Judge<'a> {
     pub(super) state: &'a State,
+    pub(super) voters: BTreeSet<NodeId>,
     pub(super) reports: &'a BTreeMap<NodeId, Arc<MemberReport>>,
     /// Whether `state` is up to date. Otherwise a missing agent may just be beyond a partition.
     pub(super) has_quorum: bool,
@@ -74,8 +80,8 @@ struct Case<'a> {
 }
 
 impl Judge<'_> {
-    /// Judges all applications. `before` has the gaps of the previous assessment.
-    pub(super) fn assess(&self, before: &BTreeMap<SegmentId, Gaps>) -> Assessment {
+    /// Judges all applications. `before` is the previous assessment.
+    pub(super) fn assess(&self, before: &Assessment) -> Assessment {
         let mut agents: BTreeMap<&Name, Vec<Agent<'_>>> = BTreeMap::new();
         for (node, report) in self.executors().filter_map(|node| Some((node, self.report_of(node)?))) {
             for status in &report.agents {
@@ -95,11 +101,17 @@ impl Judge<'_> {
             let mut app = case.describe();
             let mut gaps = Gaps::default();
             if let Some(segment) = case.record.and(case.segment) {
-                gaps = case.gaps(&app, before.get(&segment.id).copied().unwrap_or_default());
+                gaps = case.gaps(&app, before.gaps.get(&segment.id).copied().unwrap_or_default());
                 all.gaps.insert(segment.id, gaps);
                 all.inactive -= 1;
             }
+            if let Some(segment) = case.segment {
+                let proofs = exposure::proofs(&case, segment, before.proofs.get(&segment.id));
+                app.exposure = exposure::of(&case, segment, &app, &proofs);
+                all.proofs.insert(segment.id, proofs);
+            }
             app.alarms = case.alarms(&app, gaps);
+            app.warnings = warnings::of(&case, &app, gaps);
             all.active.insert(app.name.clone(), app);
         }
         all
@@ -113,8 +125,22 @@ impl Judge<'_> {
     /// Returns a member's report, unless it is stale.
     pub(super) fn report_of(&self, node: NodeId) -> Option<&MemberReport> {
         self.reports.get(&node).map(Arc::as_ref).filter(|report| {
-            self.now.saturating_sub(report.received) <= REPORT_AGE_MAX && (self.state.is_up(node) || !self.has_quorum)
+            self.now.saturating_sub(report.requested) <= REPORT_AGE_MAX
+                && (self.state.is_up(node) || !self.has_quorum)
         })
+    }
+
+    /// Returns whether two members are the same or advertise the same host. The nodes of a trial cluster on loopback
+    /// stand for different machines.
+    fn share_machine(&self, one: NodeId, other: NodeId) -> bool {
+        let host = |node| {
+            let address = &self.state.members.get(&node)?.profile.rpc;
+            let (host, _) = address.rsplit_once(':')?;
+            let is_loopback =
+                host == "localhost" || address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+            (!is_loopback).then_some(host)
+        };
+        one == other || host(one).is_some_and(|first| Some(first) == host(other))
     }
 
     fn executors(&self) -> impl Iterator<Item = NodeId> {
@@ -207,6 +233,8 @@ impl Case<'_> {
             fell_back: self.record.and_then(|record| record.fell_back),
             standbys: self.standbys(),
             alarms: Vec::new(),
+            exposure: Exposure::default(),
+            warnings: Vec::new(),
         }
     }
 
@@ -267,6 +295,7 @@ impl Case<'_> {
         Gaps {
             command: since(!may_run && should_run && is_timed, before.command),
             standby: since(may_run && !has_standby && self.expected_standby().is_some(), before.standby),
+            version: since(app.head.is_none() && (may_run || before.version.is_some() && should_run), before.version),
         }
     }
 

@@ -2,14 +2,14 @@
 
 use std::sync::atomic::AtomicU64;
 
-use cairn_client::protocol::api::apps::{AlarmKind, App, AppState, Check};
+use cairn_client::protocol::api::apps::{AlarmKind, App, AppState, Check, WarningKind};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::core::applications::Assessment;
 
-/// Maximum number of applications that have series of their own. Those with alarms come first.
+/// Maximum number of applications that have series of their own. Those with problems come first.
 const NAMED_MAX: usize = 1000;
 
 /// The encoder does not escape labels. Names of segments and nodes have no character that needs it.
@@ -29,12 +29,22 @@ pub(super) fn register_totals(registry: &mut Registry, assessment: &Assessment) 
         (vec![("type", kind.as_str().into())], count as f64)
     });
     register(registry, "cairn_apps_alarms", "Applications in the cluster that have an alarm, by its type", alarms);
+    let warnings = WarningKind::ALL.map(|kind| {
+        let count = apps().flat_map(|app| &app.warnings).filter(|warning| warning.kind == kind).count();
+        (vec![("type", kind.as_str().into())], count as f64)
+    });
+    register(
+        registry,
+        "cairn_apps_warnings",
+        "Applications in the cluster that have a warning, by its type",
+        warnings,
+    );
 }
 
 /// Registers the series of each application.
 pub(super) fn register_each(registry: &mut Registry, assessment: &Assessment) {
     let mut apps: Vec<&App> = assessment.active.values().collect();
-    apps.sort_by_key(|app| app.alarms.is_empty());
+    apps.sort_by_key(|app| app.urgency());
     apps.truncate(NAMED_MAX);
     let mut gauge = |name, help, value: fn(&App) -> Option<f64>| {
         let series = apps.iter().filter_map(|app| Some((vec![("name", app.name.to_string())], value(app)?)));
@@ -42,8 +52,14 @@ pub(super) fn register_each(registry: &mut Registry, assessment: &Assessment) {
     };
     gauge("cairn_app_uptime_seconds", "Time since the command started", |app| Some(app.running_for?.as_secs_f64()));
     gauge("cairn_app_healthy", "1 if the health check passes", |app| Some((app.health? == Check::Passing).into()));
-    gauge("cairn_app_unsaved_seconds", "Age of the oldest unsaved change", |app| {
+    gauge("cairn_app_unsaved_seconds", "Time since the agent noticed an unsaved change", |app| {
         Some(app.unsaved_for?.as_secs_f64())
+    });
+    gauge("cairn_app_unreplicated_seconds", "Highest possible age of a change that no other machine has", |app| {
+        Some(app.exposure.unreplicated?.as_secs_f64())
+    });
+    gauge("cairn_app_unarchived_seconds", "Highest possible age of a change that global storage lacks", |app| {
+        Some(app.exposure.unarchived?.as_secs_f64())
     });
     gauge("cairn_app_pause_seconds", "Length of the last pause", |app| Some(app.pause?.as_secs_f64()));
     gauge("cairn_app_standbys", "Standbys that may take over", |app| {
@@ -63,6 +79,10 @@ pub(super) fn register_each(registry: &mut Registry, assessment: &Assessment) {
     let alarms =
         apps.iter().flat_map(|app| app.alarms.iter().map(|alarm| (labels(app, "type", alarm.kind.as_str()), 1.0)));
     register(registry, "cairn_app_alarm", "1 for each alarm of an application", alarms);
+    let warnings = apps
+        .iter()
+        .flat_map(|app| app.warnings.iter().map(|warning| (labels(app, "type", warning.kind.as_str()), 1.0)));
+    register(registry, "cairn_app_warning", "1 for each warning of an application", warnings);
 }
 
 fn labels(app: &App, key: &'static str, value: &str) -> Labels {

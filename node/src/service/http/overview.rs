@@ -110,6 +110,7 @@ impl Overview {
             "has_quorum": self.has_quorum,
             "quorum_margin": quorum_margin(&self.view),
             "shows_names": !matches!(self.filter, Filter::Nothing),
+            "has_global_storage": apps.has_global_storage,
             "app_count": self.assessment.active.len() + self.assessment.inactive,
             "name_count": state.segments.len(),
             "apps": views::Apps::new(&apps),
@@ -124,11 +125,11 @@ impl Overview {
         })
     }
 
-    /// Returns the applications, those with alarms first and the stopped ones last, and whether there are more.
+    /// Returns the applications, those with problems first and the stopped ones last, and whether there are more.
     fn apps(&self) -> (Apps, bool) {
         let active = &self.assessment.active;
         let mut first: Vec<&App> = active.values().filter(|app| self.filter.accepts(&app.name)).collect();
-        first.sort_by_key(|app| (app.alarms.is_empty(), app.state == AppState::Stopped));
+        first.sort_by_key(|app| (app.urgency(), app.state == AppState::Stopped));
         let is_listed = |name: &Name| self.filter.accepts(name) && !active.contains_key(name);
         let rest = apps::select(&self.service.core, &self.assessment, is_listed, APPS_MAX + 1);
         let has_more = first.len() + rest.apps.len() > APPS_MAX;
@@ -155,7 +156,7 @@ impl Overview {
     fn node(&self, node: &NodeInfo) -> Value {
         let state = &self.view.state;
         let report = self.assessment.reports.get(&node.id);
-        let age = report.map(|report| self.service.core.env.clock.now().saturating_sub(report.received));
+        let age = report.map(|report| self.service.core.env.clock.now().saturating_sub(report.requested));
         let reported_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
         let seen_ms = node.last_seen_ms.filter(|_| self.has_quorum).into_iter().chain(reported_ms).min();
         let down_ms = state.down.get(&node.id).map(|since| state.time.0.saturating_sub(since.0));

@@ -85,6 +85,10 @@ pub async fn scrape(core: &Arc<Core>, with_names: bool) -> io::Result<String> {
     age.set(Duration::from_millis(waiting.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0))).as_secs_f64());
     let help = "Age of the oldest version that is waiting for upload to global storage; 0 if there is none";
     registry.register("cairn_global_backlog_seconds", help, age);
+    let unarchived = Seconds::default();
+    unarchived.set(survey.unarchived_for.as_secs_f64());
+    let help = "Age of the oldest save that global storage lacks, among the names that await an upload";
+    registry.register("cairn_global_unarchived_seconds", help, unarchived);
     let help = "Highest age among the newest versions that lack copies; 0 if there is none";
     registry.register("cairn_replication_lag_seconds", help, lag);
     registry.register("cairn_segments", "Segments in the cluster, by replication state", segments(census));

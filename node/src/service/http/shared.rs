@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_client::protocol::api::HealthReport;
 use tokio::sync::Mutex;
 
 use crate::core::Core;
@@ -17,7 +18,7 @@ pub(super) struct HttpState {
     pub(super) rendering: Arc<Mutex<()>>,
     pub(super) browsing: Arc<Mutex<()>>,
     /// The running health checks, with the names of segments and without them.
-    health: Arc<[Together<Vec<String>>; 2]>,
+    health: Arc<[Together<HealthReport>; 2]>,
     is_local: bool,
 }
 
@@ -43,11 +44,11 @@ impl HttpState {
         self.is_local || self.core.limits.http_names || !self.core.cluster.links.is_closed()
     }
 
-    /// Returns the reasons of `cairn cluster health`.
-    pub(super) async fn health(&self) -> Vec<String> {
+    /// Returns the result of `cairn cluster health`.
+    pub(super) async fn health(&self) -> HealthReport {
         let [with_names, without_names] = &*self.health;
         let sees_names = self.sees_names();
         let check = if sees_names { with_names } else { without_names };
-        check.get(async { self.service().cluster_health(sees_names).await.reasons }).await
+        check.get(async { self.service().cluster_health(sees_names).await }).await
     }
 }

@@ -154,7 +154,7 @@ async fn repairs(State(shared): State<HttpState>) -> Reply {
     let _alone = shared.browsing.lock().await;
     let mut repairs = shared.service().list_repairs(WAIT).await?;
     repairs.repairs.retain(|_| shared.sees_names());
-    reply(&views::Repairs::new(&repairs, &health))
+    reply(&views::Repairs::new(&repairs, &health.reasons))
 }
 
 async fn events(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Reply {

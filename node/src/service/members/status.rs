@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{ClusterStatus, Error, Health, NodeInfo, NodeState};
+use cairn_client::protocol::api::{ClusterStatus, Error, HealthReport, NodeInfo, NodeState};
 use cairn_store::id::NodeId;
 use cairn_store::node::Member;
 
@@ -78,7 +78,7 @@ impl Service {
     }
 
     /// Returns the cluster's problems, as seen from this node. Without `with_names`, segments are only counted.
-    pub async fn cluster_health(&self, with_names: bool) -> Health {
+    pub async fn cluster_health(&self, with_names: bool) -> HealthReport {
         let core = &self.core;
         let mut reasons = Vec::new();
         let deadline = core.env.clock.now() + HEALTH_TIMEOUT;
@@ -135,7 +135,7 @@ impl Service {
             }
             Err(error) => reasons.push(error.message),
         }
-        Health { reasons }
+        HealthReport { reasons, warnings: apps::warnings(&assessment, with_names) }
     }
 
     /// Returns the milliseconds since the leader's last contact with each member.

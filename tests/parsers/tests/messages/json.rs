@@ -61,7 +61,9 @@ fn documents() -> BTreeMap<String, Document> {
         || flattened::<SaveDetails>(&json!({ "save": samples::<SaveRequest>()[0], "process": Uuid::from_u128(1) }));
     let load = || flattened::<LoadDetails>(&json!({ "load": samples::<LoadRequest>()[0] }));
     let admitted = || flattened::<Joined>(&json!({ "cluster_key": PublicKey([1; 32]), "revision": 2 }));
+    let global = || flattened::<api::GlobalStatus>(&json!({ "unarchived_for": { "secs": 1, "nanos": 2 } }));
     documents.extend([
+        ("show_global:reply".into(), Document { samples: global, ..Document::of::<api::GlobalOverview>() }),
         ("save:request".into(), Document { samples: save, ..Document::of::<Save>() }),
         ("load:request".into(), Document { samples: load, ..Document::of::<Load>() }),
         ("join:reply".into(), Document { samples: admitted, ..Document::of::<Admitted>() }),

@@ -113,13 +113,16 @@ pub(super) async fn run_agent(
         state.create_folder().map_err(Fault::from)?;
     }
     let reader = Arc::new(StateReader::new(setup));
+    let mounted = config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader)));
+    let status = StatusReporter::new(home.spool.dir(), &config.name, config.settings.every, mounted.clone());
+    status.add_moved_aside(replaced::copies(state.path()));
     let host = LinuxHost {
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
-        mounted: config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader))),
+        mounted,
         volatile: VolatileMarker::new(&state),
         reader,
         staging,
-        status: StatusReporter::new(home.spool.dir(), &config.name, config.settings.every),
+        status,
         is_standby: config.settings.standby,
         phase: Cell::default(),
         seen: Cell::default(),
@@ -353,7 +356,10 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         let path = self.state.path();
         self.workload.vacate()?;
         check_replaceable(path)?;
-        Ok(if is_foreign || W::KEEPS_REPLACED { replaced::keep_aside(path) } else { replaced::put_aside(path) }?)
+        let aside =
+            if is_foreign || W::KEEPS_REPLACED { replaced::keep_aside(path) } else { replaced::put_aside(path) }?;
+        self.status.add_moved_aside(aside.clone());
+        Ok(aside)
     }
 
     fn give_up_saved(&self) -> Result<(), Fault> {
@@ -365,6 +371,7 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         for log in side_file::logs_of(self.state.path()) {
             moved.extend(replaced::put_aside(&log)?.map(|aside| (log, aside)));
         }
+        self.status.add_moved_aside(moved.iter().map(|(_, aside)| aside.clone()));
         Ok(moved)
     }
 

@@ -1,17 +1,23 @@
 //! The agent's status file in the spool, from which the nodes report its application.
 
+mod sync_habit;
+
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use cairn_client::agent::machine::{Machine, Observed, Status};
-use cairn_client::agent::status_file::{Activity, AgentStatus, HEARTBEAT, StatusFile};
+use cairn_client::agent::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, StatusFile};
 use cairn_client::protocol::lease::Moment;
 use cairn_client::views;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
+
+use super::capture::mounted::MountedState;
+use sync_habit::SyncHabit;
 
 /// Writes the status at each change, and at each [`HEARTBEAT`].
 pub(super) struct StatusReporter(Arc<Mutex<StatusWriter>>);
@@ -24,6 +30,10 @@ struct StatusWriter {
     file: Option<StatusFile>,
     has_warned: bool,
     facts: Facts,
+    mounted: Option<Arc<MountedState>>,
+    sync_habit: SyncHabit,
+    /// The former states beside the path. Each is reported until it is removed.
+    moved_aside: BTreeSet<PathBuf>,
 }
 
 /// The reported parts of the machine. Their times count from the boot, so a step of the wall clock changes no age.
@@ -36,14 +46,32 @@ struct Facts {
 }
 
 impl StatusReporter {
-    pub(super) fn new(spool: &Path, name: &Name, every: Option<Duration>) -> Self {
-        let facts = Facts::default();
-        let mut writer =
-            StatusWriter { spool: spool.into(), name: name.clone(), every, file: None, has_warned: false, facts };
+    pub(super) fn new(
+        spool: &Path,
+        name: &Name,
+        every: Option<Duration>,
+        mounted: Option<Arc<MountedState>>,
+    ) -> Self {
+        let mut writer = StatusWriter {
+            spool: spool.into(),
+            name: name.clone(),
+            every,
+            file: None,
+            has_warned: false,
+            facts: Facts::default(),
+            mounted,
+            sync_habit: SyncHabit::default(),
+            moved_aside: BTreeSet::new(),
+        };
         writer.write_or_warn();
         let writer = Arc::new(Mutex::new(writer));
         tokio::spawn(write_heartbeats(Arc::downgrade(&writer)));
         Self(writer)
+    }
+
+    /// Adds files that may have unsaved changes to the next status.
+    pub(super) fn add_moved_aside(&self, paths: impl IntoIterator<Item = PathBuf>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).moved_aside.extend(paths);
     }
 
     pub(super) fn update(&self, machine: &Machine) {
@@ -63,11 +91,19 @@ async fn write_heartbeats(writer: Weak<Mutex<StatusWriter>>) {
     loop {
         tokio::time::sleep(HEARTBEAT).await;
         let Some(writer) = writer.upgrade() else { return };
-        writer.lock().unwrap_or_else(PoisonError::into_inner).write_or_warn();
+        writer.lock().unwrap_or_else(PoisonError::into_inner).heartbeat();
     }
 }
 
 impl StatusWriter {
+    fn heartbeat(&mut self) {
+        self.moved_aside.retain(|path| path.symlink_metadata().is_ok());
+        if let Some((changes, fsyncs)) = self.mounted.as_deref().and_then(MountedState::changes_and_fsyncs) {
+            self.sync_habit.sample(changes, fsyncs);
+        }
+        self.write_or_warn();
+    }
+
     fn write_or_warn(&mut self) {
         let written = self.write();
         if let (Err(error), false) = (&written, self.has_warned) {
@@ -111,6 +147,12 @@ impl StatusWriter {
                 is_managed: command.is_managed,
                 is_exiting: command.is_exiting,
             }),
+            evidence: Evidence {
+                proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
+                bypass: self.mounted.as_deref().and_then(MountedState::bypass),
+                moved_aside: self.moved_aside.last().map(|path| path.display().to_string()),
+                rarely_syncs: self.sync_habit.is_rare(),
+            },
         }
     }
 }

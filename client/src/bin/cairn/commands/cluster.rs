@@ -61,8 +61,9 @@ pub(crate) async fn peers(client: &Client, output: &Output) -> Result<u8, Report
 }
 
 pub(crate) async fn health(client: &Client, output: &Output) -> Result<u8, Report> {
-    let health = views::Health::new(client.health().await?.reasons);
+    let health = views::Health::new(client.health_report().await?);
     output.print(&health)?;
+    health.notes().for_each(|note| output.note(note));
     Ok(if health.healthy { 0 } else { 1 })
 }
 

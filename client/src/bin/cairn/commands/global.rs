@@ -15,7 +15,7 @@ use crate::terminal::report::Report;
 use cairn_client::views;
 
 pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Report> {
-    output.print(&views::GlobalStatus::new(&client.global().await?))?;
+    output.print(&views::GlobalStatus::new(&client.global_overview().await?))?;
     Ok(0)
 }
 

@@ -1,8 +1,11 @@
+mod evidence;
+
 use cairn_client::agent::status_file::Activity;
 use cairn_client::protocol::api::apps::AlarmKind::{LongMaintenance, NoStandby, NotSaved, RunsNowhere, Unplaceable};
 use cairn_client::protocol::api::apps::AppState::{Down, Running, Starting, Stopped, Stopping, Unknown};
 use cairn_client::protocol::api::apps::Check;
 use cairn_store::application::Failing;
+use cairn_store::id::SegmentId;
 use cairn_store::lease::Lease;
 use cairn_store::segment::{CopyState, Epoch, Version};
 use cairn_store::time::LogTime;
@@ -68,15 +71,16 @@ impl Scene {
     fn assess(&self, seconds: u64, before: &Assessment) -> Assessment {
         let now = Duration::from_secs(60 + seconds);
         let report = |id| MemberReport {
-            received: if self.silent == Some(id) { Duration::ZERO } else { now },
+            requested: if self.silent == Some(id) { Duration::ZERO } else { now },
             clock: CLOCK,
             release: String::new(),
             free_bytes: None,
             agents: self.agents.get(&id).cloned().into_iter().collect(),
         };
         let reports = [1, 2, 3].map(|id| (NodeId(id), Arc::new(report(id)))).into();
-        Judge { state: &self.state, reports: &reports, has_quorum: self.has_quorum, now, wall: WallTime(400) }
-            .assess(&before.gaps)
+        let voters = self.state.members.keys().copied().collect();
+        Judge { state: &self.state, voters, reports: &reports, has_quorum: self.has_quorum, now, wall: WallTime(400) }
+            .assess(before)
     }
 
     fn after(&self, seconds: u64) -> Assessment {

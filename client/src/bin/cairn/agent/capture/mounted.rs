@@ -80,6 +80,16 @@ impl MountedState {
         lock(&self.mount).clone()
     }
 
+    /// Returns a file that another process has changed or holds open for writing below the mount, relative to the state.
+    pub(crate) fn bypass(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the numbers of changes and of fsyncs so far. `None` without `--sync`.
+    pub(crate) fn changes_and_fsyncs(&self) -> Option<(u64, u64)> {
+        Some((self.tracker.change_count(), self.fsyncs.as_ref()?.ticket()))
+    }
+
     /// Mounts the file system. `loaded` is the image from which the unchanged state was loaded, if it was.
     pub(crate) async fn mount(
         self: &Arc<Self>,

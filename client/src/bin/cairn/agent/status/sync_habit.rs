@@ -1,0 +1,86 @@
+//! Recognises a program that writes but hardly ever syncs, so that `--sync` does not protect its commits.
+//!
+//! Writes without an fsync prove little: PostgreSQL spreads a checkpoint over minutes, long after it has synced its log.
+//! A program that has once synced regularly is therefore never reported. Nor do fsyncs prove much: SQLite with
+//! `synchronous=NORMAL` syncs at each checkpoint, which follows thousands of writes.
+
+/// Most changes that one fsync may cover to count as a commit, and not as a checkpoint.
+const CHANGES_PER_COMMIT_MAX: u64 = 256;
+/// Number of commits from which a program counts as syncing regularly. Creating a database takes fewer.
+const REGULAR_COMMITS: u64 = 16;
+/// Number of samples with changes but without a commit from which a program is reported.
+const UNSYNCED_REPORTED: u32 = 4;
+/// Upper bound of that number. An fsync after so long a time comes from a timer.
+const UNSYNCED_MAX: u32 = 12;
+
+/// The way in which a program syncs, judged by periodic samples.
+#[derive(Debug, Default)]
+pub(super) struct SyncHabit {
+    /// The totals at the last sample.
+    changes: u64,
+    fsyncs: u64,
+    /// The total of changes at the last sample that had an fsync.
+    synced_changes: u64,
+    commits: u64,
+    /// Number of samples with changes but without a commit. A commit only halves it, so that a report does not flap.
+    unsynced: u32,
+}
+
+impl SyncHabit {
+    /// Records the totals of changes and fsyncs.
+    pub(super) fn sample(&mut self, changes: u64, fsyncs: u64) {
+        let new_fsyncs = fsyncs.saturating_sub(self.fsyncs);
+        let per_fsync = changes.saturating_sub(self.synced_changes).checked_div(new_fsyncs);
+        if per_fsync.is_some_and(|covered| covered <= CHANGES_PER_COMMIT_MAX) {
+            if self.unsynced < UNSYNCED_MAX {
+                self.commits += new_fsyncs;
+            }
+            self.unsynced /= 2;
+        } else if changes > self.changes {
+            self.unsynced = (self.unsynced + 1).min(UNSYNCED_MAX);
+        }
+        if new_fsyncs > 0 {
+            self.synced_changes = changes;
+        }
+        self.changes = changes;
+        self.fsyncs = fsyncs;
+    }
+
+    pub(super) fn is_rare(&self) -> bool {
+        self.commits < REGULAR_COMMITS && self.unsynced >= UNSYNCED_REPORTED
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of samples at which a program is reported. A phase has a number of samples, and the changes
+    /// and fsyncs of each.
+    fn reports(phases: &[(usize, u64, u64)]) -> usize {
+        let mut habit = SyncHabit::default();
+        let mut reports = 0;
+        for &(samples, changes, fsyncs) in phases {
+            for _ in 0..samples {
+                habit.sample(habit.changes + changes, habit.fsyncs + fsyncs);
+                reports += usize::from(habit.is_rare());
+            }
+        }
+        reports
+    }
+
+    #[test]
+    fn program_that_syncs_its_commits_is_never_reported() {
+        assert_eq!(reports(&[(1, 30, 0), (100, 0, 0)]), 0, "idle");
+        assert_eq!(reports(&[(1, 4, 1), (1, 1, 0), (9, 0, 0)].repeat(20)), 0, "rare commits");
+        assert_eq!(reports(&[(1, 900, 300), (54, 50, 0)]), 0, "a spread checkpoint");
+    }
+
+    #[test]
+    fn program_that_syncs_only_checkpoints_is_reported_from_the_fourth_sample() {
+        assert_eq!(reports(&[(1, 30, 8), (100, 10, 0)]), 97, "only at its start");
+        assert_eq!(reports(&[(100, 20_000, 30)]), 97, "frequent checkpoints");
+        assert_eq!(reports(&[(9, 200, 0), (1, 200, 3)].repeat(10)), 97, "rare checkpoints");
+        assert_eq!(reports(&[(24, 5, 0), (1, 5, 9)].repeat(4)), 97, "a timer");
+    }
+}

@@ -1,0 +1,72 @@
+//! Bounds the age of the oldest change that the cluster, other machines and global storage lack.
+//!
+//! The owner's agent proves that a version has every write before some time, and the replicated state shows where that
+//! version is. A copy or an upload may finish many versions later, so each node remembers the earlier proofs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_client::protocol::api::apps::{App, Exposure};
+use cairn_store::archive::Object;
+use cairn_store::plan::archive::lag::age_of_name;
+use cairn_store::segment::{Segment, Version, VersionRecord};
+
+use super::{Case, between};
+use crate::core::applications::Proofs;
+
+/// Adds the agent's proof to the earlier ones, and keeps only the best for each version of the segment.
+pub(super) fn proofs(case: &Case<'_>, segment: &Segment, before: Option<&Proofs>) -> Proofs {
+    let now = case.judge.now;
+    let mut ages = BTreeMap::new();
+    // A bypass may have begun before the earlier proofs.
+    if let Some(before) = before.filter(|_| !is_bypassed(case)) {
+        let elapsed = now.saturating_sub(before.at);
+        ages.extend(before.ages.iter().map(|(version, age)| (*version, age.saturating_add(elapsed))));
+    }
+    let current = current(case);
+    ages.extend(current);
+    let best = segment.versions.keys().filter_map(|version| best_for(&ages, *version));
+    Proofs { at: now, ages: best.chain(current).collect() }
+}
+
+/// Returns the bounds. They are unknown unless the owner's agent has a proof now.
+pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs) -> Exposure {
+    let judge = case.judge;
+    let state = judge.state;
+    let Some(((_, unsaved), owner)) = current(case).zip(segment.owner) else { return Exposure::default() };
+    let whole_life = age_of_name(segment, state.time, judge.wall).max(app.running_for.unwrap_or_default());
+    let bound = |has: &dyn Fn(Version, &VersionRecord) -> bool| match segment
+        .versions
+        .iter()
+        .rfind(|(version, record)| has(**version, record))
+    {
+        Some((version, _)) => best_for(&proofs.ages, *version).map(|(_, age)| age),
+        None => Some(whole_life.max(unsaved)),
+    };
+    let is_other_machine = |node| state.is_up(node) && !judge.share_machine(node, owner);
+    let is_in_storage =
+        |object: &Object| object.is_whole() && state.tiers.values().any(|reach| reach.known() == Some(object.tier));
+    let unarchived = bound(&|version, _| state.object_of(segment.id, version).is_some_and(is_in_storage));
+    Exposure {
+        unsaved: Some(unsaved),
+        unreplicated: bound(&|_, record| record.is_elsewhere(Some(owner), is_other_machine)),
+        unarchived: unarchived.filter(|_| !state.tiers.is_empty()),
+    }
+}
+
+/// Returns the version and the age of the agent's proof.
+fn current(case: &Case<'_>) -> Option<(Version, Duration)> {
+    let agent = case.owning_agent().filter(|_| !is_bypassed(case))?;
+    // A proof from the future means that the machine's clock was set back.
+    let (version, until) = agent.status.evidence.proof.filter(|(_, until)| *until <= agent.clock)?;
+    let since_report = case.judge.now.saturating_sub(case.judge.report_of(agent.node)?.requested);
+    Some((version, between(until.0, agent.clock.0).saturating_add(since_report)))
+}
+
+fn is_bypassed(case: &Case<'_>) -> bool {
+    case.owning_agent().is_some_and(|agent| agent.status.evidence.bypass.is_some())
+}
+
+fn best_for(ages: &BTreeMap<Version, Duration>, version: Version) -> Option<(Version, Duration)> {
+    ages.range(..=version).next_back().map(|(version, age)| (*version, *age))
+}

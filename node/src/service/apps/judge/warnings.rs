@@ -1,0 +1,85 @@
+//! Finds the reasons why an application's writes are less safe than they seem.
+
+use cairn_client::agent::status_file::overdue_after;
+use cairn_client::protocol::api::apps::{App, AppState, Warning, WarningKind};
+
+use super::Case;
+use crate::core::applications::Gaps;
+
+/// Returns the warnings, the most urgent first.
+pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
+    let all = [
+        bypass(case, app),
+        no_version(case, app, gaps),
+        moved_aside(case),
+        fragile_quorum(case, app),
+        rarely_syncs(case),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+fn bypass(case: &Case<'_>, app: &App) -> Option<Warning> {
+    let file = case.owning_agent()?.status.evidence.bypass.as_ref()?;
+    let message = format!(
+        "a process on {} bypasses the mount of {}, so its writes to {file} may be lost; stop or restart that process",
+        app.node.as_ref()?,
+        case.name
+    );
+    Some(Warning { kind: WarningKind::Bypass, message, fails_health: true })
+}
+
+/// Fails health only once the first save is overdue, which it never is for an agent that saves on request.
+fn no_version(case: &Case<'_>, app: &App, gaps: Gaps) -> Option<Warning> {
+    let has_run = app.state == AppState::Running || gaps.version.is_some();
+    let agent = case.owning_agent().filter(|_| has_run && app.head.is_none())?;
+    // The gap outlasts a restart of the command, and the uptime a restart of this node.
+    let lasted = gaps.version.map(|since| case.judge.now.saturating_sub(since)).max(app.running_for);
+    let why = match (&agent.status.reason, agent.status.every) {
+        (Some(reason), _) => reason,
+        (None, Some(_)) => "its agent has found nothing to save yet; check that the command writes to --state",
+        (None, None) => "its agent saves only on request",
+    };
+    Some(Warning {
+        kind: WarningKind::NoVersion,
+        message: format!("{} has no version: {why}", case.name),
+        fails_health: agent.status.every.is_some_and(|every| lasted > Some(overdue_after(every))),
+    })
+}
+
+fn moved_aside(case: &Case<'_>) -> Option<Warning> {
+    let (node, path) =
+        case.agents.iter().find_map(|agent| Some((agent.node, agent.status.evidence.moved_aside.as_ref()?)))?;
+    let message = format!(
+        "files of {} that may have unsaved changes were moved aside to {path} on {}; inspect them, then remove them",
+        case.name,
+        case.judge.state.name_of(node)?
+    );
+    Some(Warning { kind: WarningKind::MovedAside, message, fails_health: false })
+}
+
+fn fragile_quorum(case: &Case<'_>, app: &App) -> Option<Warning> {
+    if app.standbys.is_empty() {
+        return None;
+    }
+    let judge = case.judge;
+    let up = || judge.voters.iter().copied().filter(|voter| judge.state.is_up(*voter));
+    let survivors = |lost| up().filter(|voter| !judge.share_machine(*voter, lost)).count();
+    let vital = up().find(|lost| survivors(*lost) <= judge.voters.len() / 2)?;
+    let message = format!(
+        "{} has a standby, but would stop with the machine of {}, which the quorum needs; run voters on three machines",
+        case.name,
+        judge.state.name_of(vital)?
+    );
+    Some(Warning { kind: WarningKind::FragileQuorum, message, fails_health: false })
+}
+
+fn rarely_syncs(case: &Case<'_>) -> Option<Warning> {
+    case.owning_agent()?.status.evidence.rarely_syncs.then(|| Warning {
+        kind: WarningKind::RarelySyncs,
+        message: format!(
+            "{} writes but hardly ever syncs, so --sync does not protect its commits; make it fsync each commit",
+            case.name
+        ),
+        fails_health: false,
+    })
+}
