@@ -15,6 +15,7 @@
 //! - `handles`: the files that the program's processes have open or mapped.
 //! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
+//!   `other_writers`: who still does so after the program has ended.
 //! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes. `reader`: updates them.
 //! - `tracker`: the changes below a mount, and their cuts.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
@@ -22,6 +23,7 @@
 mod content;
 mod handles;
 mod mirror;
+mod other_writers;
 mod output;
 mod pages;
 mod reader;
@@ -35,6 +37,7 @@ mod version;
 
 pub use handles::Handles;
 pub use mirror::{Dropped, Fingerprint, Limit, Mirror, Unconfirmed};
+pub use other_writers::{MountWriters, find_writer};
 pub use source::Source;
 pub use stamp::Inode;
 pub use survey::Survey;

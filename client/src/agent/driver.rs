@@ -74,6 +74,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut impl Order
         saving: Slot::default(),
         syncing: Slot::default(),
         mount: Slot::default(),
+        damage: Slot::default(),
         checking: Slot::default(),
         tasks: Slot::default(),
         order: None,
@@ -112,6 +113,8 @@ struct Driver<'a, H: Host> {
     syncing: Slot<'a, (Commits, Event)>,
     /// The wait for a failure of the mount.
     mount: Slot<'a, ()>,
+    /// The wait for a write error, during an ownership.
+    damage: Slot<'a, Fault>,
     checking: Slot<'a, Event>,
     /// The wait for an operator's order, and the id of the last one.
     tasks: Slot<'a, (RequestId, Task)>,
@@ -157,6 +160,9 @@ impl<'a, H: Host> Driver<'a, H> {
                 }
                 self.keeper = None;
                 self.agent.deputy.take();
+                self.damage.cancel();
+            } else if !was_owner {
+                self.damage.begin(host.until_damaged());
             }
         }
     }
@@ -235,6 +241,9 @@ impl<'a, H: Host> Driver<'a, H> {
                 let look = timeout(GLANCE_MAX, host.look(false)).await;
                 self.replies.extend(look.ok().flatten().map(Event::Glanced));
             }
+            Action::FindWriter { quiet, since_save } => {
+                self.saving.begin(async move { Event::OtherWriter(host.find_writer(quiet, since_save).await) });
+            }
             Action::Inspect { live } => {
                 (self.look, self.live) = (None, live);
                 self.saving.begin(saver.inspect(live));
@@ -267,7 +276,7 @@ impl<'a, H: Host> Driver<'a, H> {
             }
             Action::Kill => match &self.command {
                 Some(command) => command.kill().await,
-                // The command was never started, because the lease was lost just before.
+                // The command has ended, or was never started because the lease was lost just before.
                 None => self.checking.begin(async { Event::Ended(Ended::default(), None) }),
             },
 
@@ -350,6 +359,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 }
                 Event::Tick
             }
+            fault = self.damage.next() => Event::Damaged(fault),
             event = self.checking.next() => event,
             (order, task) = self.tasks.next() => {
                 self.order = Some(order);

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::cut::Fingerprint;
-use super::machine::{Action, Cut, Ended, Event, Look, Machine, Mark, Note, Print};
+use super::machine::{Action, Cut, Ended, Event, Look, Machine, Mark, Note, OtherWriter, Print};
 use crate::connection::Client;
 use crate::protocol::api::Loaded;
 use crate::protocol::fault::Fault;
@@ -235,6 +235,14 @@ pub trait StateCapture {
     /// Makes the state durable at its path.
     async fn sync(&self) -> Result<(), Fault>;
 
+    /// Waits until a sync of the state has reported a lost write. No save succeeds for the rest of the ownership, and the
+    /// state is [volatile](StateMount::is_volatile). Cancel-safe.
+    async fn until_damaged(&self) -> Fault;
+
+    /// Returns a process that has the state open for writing, or changes it before it has been `quiet` for that long.
+    /// With `since_save`, any change since the last save counts. The command must have ended.
+    async fn find_writer(&self, quiet: Duration, since_save: bool) -> Option<OtherWriter>;
+
     /// Saves a staged state through the node of `client`.
     async fn save(&self, client: &Client, options: SaveOptions<Self::Staged>) -> Result<SaveOutcome, Fault>;
 
@@ -255,7 +263,8 @@ pub trait StateMount {
     async fn until_mount_breaks(&self);
 
     /// Returns whether a command has run on the state with `--sync`, and was not followed by an unmount. Its fsyncs went
-    /// to the cluster instead of the disk, so the files may lack acknowledged writes after a power failure.
+    /// to the cluster instead of the disk, so the files may lack acknowledged writes after a power failure. A state
+    /// of which the disk has lost a write is volatile too.
     fn is_volatile(&self) -> bool;
 
     /// Waits until an fsync of the command is waiting. Cancel-safe.

@@ -14,8 +14,8 @@
 //! The [driver](super::driver) passes each [`Event`] and the current time to [`Machine::handle`], and executes the
 //! [`Action`]s that it returns. The machine has no IO, clock or randomness.
 //!
-//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `leaving`: one phase each. No phase
-//!   imports another. `up`: the running command.
+//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `abandoning`, `leaving`: one phase each.
+//!   No phase imports another. `up`: the running command.
 //! - `transition`: the value with which a phase names its successor. `phase` starts that phase.
 //! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
 //!   that outlives it.
@@ -27,6 +27,7 @@
 //! - [`Mark`]: the file next to the state that records its origin.
 //! - [`Observed`]: the facts about the command that operators see. [`Proof`]: the writes that are certainly saved.
 
+mod abandoning;
 mod action;
 mod capture;
 mod changes;
@@ -61,7 +62,7 @@ mod up;
 
 pub use action::{Action, Exit, Note, Topic};
 pub use changes::Status;
-pub use event::{Cut, Ended, Event, Here, Lease, Look, Open, Order, Print, Seen, Task, Unsaved, Writer};
+pub use event::{Cut, Ended, Event, Here, Lease, Look, Open, Order, OtherWriter, Print, Seen, Task, Unsaved, Writer};
 pub use fall_back::{History, Kept};
 pub use mark::{Found, Held, Left, Mark};
 pub use observed::Observed;

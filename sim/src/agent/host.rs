@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::host::{Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
-use cairn_client::agent::machine::{Action, Cut, Event, Look, Mark, Note, Open, Order, Print, Task, Topic, Writer};
+use cairn_client::agent::machine::{
+    Action, Cut, Event, Look, Mark, Note, Open, Order, OtherWriter, Print, Task, Topic, Writer,
+};
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Error, Loaded};
 use cairn_client::protocol::fault::{Fault, FileFault};
@@ -269,6 +271,15 @@ impl StateCapture for SimHost {
 
     fn end_ownership(&self) {
         self.cut.take();
+    }
+
+    async fn until_damaged(&self) -> Fault {
+        std::future::pending().await
+    }
+
+    /// Only the command writes a simulated state.
+    async fn find_writer(&self, _quiet: Duration, _since_save: bool) -> Option<OtherWriter> {
+        None
     }
 
     fn check(&self) -> Result<(), Fault> {

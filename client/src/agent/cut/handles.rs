@@ -57,7 +57,7 @@ struct Descriptor {
 }
 
 /// The open files of a program's processes at one time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Handles {
     written: HashMap<Inode, Descriptor>,
     /// The inode numbers of shared maps, and whether each is writable. On Btrfs and overlayfs, a map shows another
@@ -72,8 +72,7 @@ pub struct Handles {
 impl Handles {
     /// Examines these processes.
     pub fn of(processes: &[Pid]) -> Self {
-        let mut handles =
-            Self { written: HashMap::new(), mapped: HashMap::new(), is_partial: false, at: stamp::now() };
+        let mut handles = Self { at: stamp::now(), ..Self::default() };
         for pid in processes {
             let folder = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
             let examined = handles.add_descriptors(&folder).and_then(|()| handles.add_maps(&folder));
@@ -81,6 +80,13 @@ impl Handles {
             handles.is_partial |= examined.is_err() && rustix::process::test_kill_process(*pid) != Err(Errno::SRCH);
         }
         handles
+    }
+
+    /// Returns the files that the process with this folder in /proc has open for writing, as far as they are visible.
+    pub(super) fn written_by(folder: &Path) -> impl Iterator<Item = Inode> + use<> {
+        let mut handles = Self::default();
+        let _ = handles.add_descriptors(folder);
+        handles.written.into_keys()
     }
 
     fn add_descriptors(&mut self, folder: &Path) -> io::Result<()> {

@@ -116,12 +116,21 @@ impl Survey {
 
     /// Reads the files that may change without a change of their times, and returns their paths and hashes.
     pub fn hash_mapped(&self, source: &Source) -> Vec<(PathBuf, Option<blake3::Hash>)> {
+        Self::hash(source, self.mapped())
+    }
+
+    /// Works like [`Survey::hash_mapped`] for the files that are open for writing.
+    pub(super) fn hash_open(&self, source: &Source) -> Vec<(PathBuf, Option<blake3::Hash>)> {
+        Self::hash(source, self.ordinary().filter(|(_, file)| file.used.is_open()).map(|(path, _)| path))
+    }
+
+    fn hash<'a>(source: &Source, paths: impl Iterator<Item = &'a Vec<u8>>) -> Vec<(PathBuf, Option<blake3::Hash>)> {
         let hash = |path: &Path| {
             let file = open_regular(&path.canonicalize().ok()?).ok()?;
             let size = file.metadata().ok()?.len();
             Some(blake3::Hasher::new().update_reader(file.take(size)).ok()?.finalize())
         };
-        let paths = self.mapped().map(|path| source.folder().join(OsStr::from_bytes(path)));
+        let paths = paths.map(|path| source.folder().join(OsStr::from_bytes(path)));
         paths.map(|path| (path.clone(), hash(&path))).collect()
     }
 
@@ -167,6 +176,11 @@ impl Survey {
             file.may_be_checkpoint() && !is_log && !newest.files.contains_key(path)
         });
         if is_rewritten || was_closed && are_new { Open::Checkpoint } else { Open::Files }
+    }
+
+    /// Returns the relative path, the stamp and the writer of each file.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&[u8], FileStamp, WritingProcess)> {
+        self.files.iter().map(|(path, file)| (path.as_slice(), file.stamp, file.used.writer))
     }
 
     fn ordinary(&self) -> impl Iterator<Item = (&Vec<u8>, &Surveyed)> {

@@ -1,5 +1,7 @@
 //! The machine's requests to its driver.
 
+use std::time::Duration;
+
 use cairn_store::application::Report;
 use cairn_store::segment::{Ack, Epoch, Version};
 use serde::Serialize;
@@ -41,6 +43,14 @@ pub enum Action {
     /// Inspect the state at the path before the next action, without a hook and beside any save. Reply: `Glanced`,
     /// unless there is no state.
     Glance,
+    /// Abandon any save in progress, and search for a process that writes the state although the command has ended.
+    /// Reply: `OtherWriter`.
+    FindWriter {
+        /// Time for which the state must have been unchanged.
+        quiet: Duration,
+        /// Whether any change since the last save counts.
+        since_save: bool,
+    },
     /// Abandon any save in progress, run `--before-save`, and inspect the state at the path.
     /// Reply: `Inspected` or `NotSaved`.
     Inspect {

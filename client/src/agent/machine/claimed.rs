@@ -63,9 +63,8 @@ impl Claimed {
         Self::new(context, own, here).prepare(context)
     }
 
-    /// Starts again from the state at the path, which could not be saved for a hand-over.
+    /// Starts again from the state at the path, which could not be saved for a task.
     pub(super) fn restart(context: &mut Context<'_>, mut own: Own) -> Next<Self> {
-        context.say(Topic::Restarting, own.saves.version, "the hand-over was given up: it stays here");
         let here = own.saves.take_back_stop();
         Self::new(context, own, here).settle(context)
     }

@@ -17,6 +17,10 @@ use crate::protocol::fault::Fault;
 pub(super) const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
 /// Time for which a takeover or a rollback that makes no progress is retried.
 pub(super) const STALLED_MAX: Duration = Duration::from_secs(30);
+/// Time without a change after which no other process is taken to write the state of a command that has exited with 0.
+pub(super) const QUIET_AFTER_EXIT: Duration = Duration::from_millis(250);
+/// The same after any other end. The command may have been a mere client of the program, like `docker run`.
+pub(super) const QUIET_AFTER_ABORT: Duration = Duration::from_secs(1);
 
 /// The context in which a phase handles an event.
 pub(super) struct Context<'a> {

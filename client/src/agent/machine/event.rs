@@ -79,6 +79,10 @@ pub enum Event {
     Glanced(Look),
     /// Reply to `Cut`: the result, and the time for which the command was paused.
     Cut(Cut, Duration),
+    /// Reply to `FindWriter`.
+    OtherWriter(Option<OtherWriter>),
+    /// The disk has failed to store a write to the state, so its files may have other bytes than the command wrote.
+    Damaged(Fault),
     /// Reply to `AfterSave`.
     AfterSaved,
     /// Reply to `Save`: the newest version now has the inspected content.
@@ -266,6 +270,15 @@ pub enum Writer {
     Open,
     /// The file system or the file's owner does not permit the test.
     Unknown,
+}
+
+/// A process that has outlived the command, or never belonged to it, and can change the state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OtherWriter {
+    /// The process and its file, as a clause for messages.
+    pub description: String,
+    /// Whether it has a file open for writing, but was not seen to change anything.
+    pub is_idle: bool,
 }
 
 /// The files of the state that are open for writing, including databases.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
+use super::abandoning::Abandoning;
 use super::action::Action;
 use super::changes::Status;
 use super::claimed::Claimed;
@@ -22,6 +23,7 @@ use super::saving::Saving;
 use super::settings::Settings;
 use super::standby::Standby;
 use super::transition::{Next, Transition};
+use crate::protocol::fault::Fault;
 
 /// A failover agent's life cycle.
 #[derive(Debug)]
@@ -47,6 +49,8 @@ enum Phase {
     Saving(Saving),
     /// The command has stopped, and an operator's task is being executed.
     Executing(Executing),
+    /// The disk has lost a write, and the command is being killed.
+    Abandoning(Abandoning),
     /// The name is being released, or was lost.
     Leaving(Leaving),
     /// The agent has exited.
@@ -72,7 +76,11 @@ impl Machine {
             Event::Claimed { registered: Some(segment), .. } => self.memory.segment = Some(*segment),
             _ => {}
         }
-        let actions = self.step(now, |context, phase| phase.handle(context, event));
+        let is_exiting = self.is_exiting();
+        let actions = self.step(now, |context, phase| match event {
+            Event::Damaged(fault) => phase.abandon(context, &fault, is_exiting),
+            event => phase.handle(context, event),
+        });
         let is_stopping = matches!(&self.phase, Phase::Running(running) if running.is_stopping());
         // A standby that may claim the name counts as promoting, but owns nothing yet.
         let role = if matches!(self.phase, Phase::Standby(_)) { Role::Unpromoted } else { self.role() };
@@ -97,7 +105,7 @@ impl Machine {
             Phase::Running(running) => running.wake_at(),
             Phase::Saving(saving) => saving.wake_at(),
             Phase::Executing(executing) => executing.wake_at(),
-            Phase::Leaving(_) | Phase::Done => None,
+            Phase::Abandoning(_) | Phase::Leaving(_) | Phase::Done => None,
         }
     }
 
@@ -107,6 +115,7 @@ impl Machine {
             Phase::Standby(_) => "standby",
             Phase::Claimed(_) => "claimed",
             Phase::Running(running) if running.is_stopping() => "stopping",
+            Phase::Abandoning(_) => "stopping",
             Phase::Running(_) | Phase::Expecting(_) => "running",
             Phase::Saving(_) | Phase::Executing(_) | Phase::Leaving(_) => "saving",
             Phase::Done => "done",
@@ -119,7 +128,7 @@ impl Machine {
             Phase::Running(running) => running.is_exiting(),
             Phase::Saving(saving) => saving.is_exiting(),
             Phase::Leaving(leaving) => leaving.is_exiting(),
-            Phase::Done => true,
+            Phase::Abandoning(_) | Phase::Done => true,
             Phase::Standby(_) | Phase::Claimed(_) | Phase::Expecting(_) | Phase::Executing(_) => false,
         }
     }
@@ -136,6 +145,7 @@ impl Machine {
             Phase::Running(running) => &running.own,
             Phase::Saving(saving) => &saving.own,
             Phase::Executing(executing) => &executing.own,
+            Phase::Abandoning(abandoning) => &abandoning.own,
             _ => return None,
         };
         Some((own.epoch, own.saves.version))
@@ -150,7 +160,7 @@ impl Machine {
             Phase::Expecting(expecting) if expecting.is_leaving() => Role::Demoting,
             Phase::Expecting(_) | Phase::Running(_) => Role::Promoted,
             Phase::Leaving(leaving) if leaving.awaits_demotion() => Role::Lost,
-            Phase::Saving(_) | Phase::Leaving(_) => Role::Demoting,
+            Phase::Saving(_) | Phase::Abandoning(_) | Phase::Leaving(_) => Role::Demoting,
         }
     }
 
@@ -177,6 +187,7 @@ impl Machine {
         match &self.phase {
             Phase::Running(running) => running.own.saves.unsaved.status(),
             Phase::Saving(saving) => saving.own.saves.unsaved.status(),
+            Phase::Abandoning(abandoning) => abandoning.own.saves.unsaved.status(),
             _ => Status::default(),
         }
     }
@@ -191,9 +202,24 @@ impl Phase {
             Self::Running(running) => Self::resolve(running.handle(context, event), context, Self::running),
             Self::Saving(saving) => Self::resolve(saving.handle(context, event), context, Self::Saving),
             Self::Executing(executing) => Self::resolve(executing.handle(context, event), context, Self::Executing),
+            Self::Abandoning(abandoning) => {
+                Self::resolve(abandoning.handle(context, &event), context, Self::Abandoning)
+            }
             Self::Leaving(leaving) => Self::resolve(leaving.handle(context, event), context, Self::Leaving),
             Self::Done => Self::Done,
         }
+    }
+
+    /// Ends any ownership, because the state is damaged.
+    fn abandon(self, context: &mut Context<'_>, fault: &Fault, is_exiting: bool) -> Self {
+        let own = match self {
+            Self::Claimed(claimed) => claimed.own,
+            Self::Running(running) => running.own,
+            Self::Saving(saving) => saving.own,
+            Self::Executing(executing) => executing.own,
+            other => return other,
+        };
+        Self::resolve(Abandoning::start(context, own, fault, is_exiting), context, Self::Abandoning)
     }
 
     /// Starts a phase. `Claimed` and `Leaving` end at once if they have nothing to wait for.

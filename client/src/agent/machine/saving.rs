@@ -1,13 +1,16 @@
 //! Saving: the command has exited, and its last state is saved before the name is released.
+//!
+//! Another process may still write the state, as a container does whose `docker run` was killed. The agent then saves
+//! again for a while. If the writer stays, the agent declines its task, or exits without a release.
 
 use std::time::Duration;
 
 use cairn_store::application::OwnerReport;
 use cairn_store::segment::Ack;
 
-use super::action::{Exit, Topic};
-use super::context::Context;
-use super::event::{Event, Order, Task};
+use super::action::{Action, Exit, Topic};
+use super::context::{Context, QUIET_AFTER_ABORT, QUIET_AFTER_EXIT};
+use super::event::{Event, Order, OtherWriter, Task};
 use super::own::Own;
 use super::saves::{Goal, SIDE_FILE, SaveProgress};
 use super::settings::Capture;
@@ -20,6 +23,8 @@ use crate::protocol::fault::Fault;
 const LAST_SAVE_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
 /// Interval between the further attempts of an agent that must not give up its last save.
 const MUST_SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which another writer of the state may take to end.
+const WRITER_WAIT: Duration = Duration::from_secs(3);
 
 /// The last save of an ownership.
 #[derive(Debug)]
@@ -38,6 +43,12 @@ pub(super) struct Saving {
     gave_up: bool,
     /// The task that follows the save.
     task: Option<Task>,
+    /// Whether a task was declined, so that the command starts again.
+    is_declined: bool,
+    /// The reason why the last attempt has not saved the state, if it has not.
+    unsaved: Option<String>,
+    /// Time since which another process has been writing the state.
+    writer_since: Option<Duration>,
 }
 
 impl Saving {
@@ -56,12 +67,25 @@ impl Saving {
         }
         own.saves.begin(context, goal);
         let until = context.now + context.settings.last_save;
-        Self { own, goal, exit, until, retry_at: None, backoff: LAST_SAVE_BACKOFF, demoted, gave_up, task }
+        Self {
+            own,
+            goal,
+            exit,
+            until,
+            retry_at: None,
+            backoff: LAST_SAVE_BACKOFF,
+            demoted,
+            gave_up,
+            task,
+            is_declined: false,
+            unsaved: None,
+            writer_since: None,
+        }
     }
 
     /// Returns whether the agent exits after this save.
     pub(super) fn is_exiting(&self) -> bool {
-        !self.demoted && self.task.is_none()
+        !self.demoted && self.task.is_none() && !self.is_declined
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -74,9 +98,11 @@ impl Saving {
             Event::LeaseLost(fault) => return self.lost(&fault),
             Event::Order(Order::End(_)) => {
                 self.demoted = false;
+                self.is_declined = false;
                 context.abandon(self.task.take());
             }
             Event::Order(Order::Cancel) => return self.leave(context, Some("the order timed out".into())),
+            Event::OtherWriter(writer) => return self.searched(context, writer),
             Event::Tick if self.retry_at.is_some_and(|at| at <= context.now) => {
                 self.retry_at = None;
                 self.own.saves.begin(context, self.goal);
@@ -85,16 +111,64 @@ impl Saving {
                 SaveProgress::Pending => {}
                 SaveProgress::Done => {
                     // A command that did not exit with 0 may not have merged its side file into the state.
-                    let is_abrupt = self.goal == Goal::Killed || self.own.saves.is_aborted;
-                    let is_partial = is_abrupt && !self.gave_up && self.own.saves.has_side_file();
-                    return self.leave(context, is_partial.then(|| SIDE_FILE.into()));
+                    let is_partial = self.is_abrupt() && !self.gave_up && self.own.saves.has_side_file();
+                    self.find_writer(context, is_partial.then(|| SIDE_FILE.into()));
                 }
-                SaveProgress::Held(why) => return self.leave(context, Some(why)),
+                SaveProgress::Held(why) => self.find_writer(context, Some(why)),
                 SaveProgress::Lost(fault) => return self.lost(&fault),
                 SaveProgress::Failed(fault) => return self.failed(context, &fault),
             },
         }
         Next::Stay(self)
+    }
+
+    /// Returns whether the command has ended in another way than with exit code 0.
+    fn is_abrupt(&self) -> bool {
+        self.goal == Goal::Killed || self.own.saves.is_aborted
+    }
+
+    /// Ends an attempt to save with a search for other writers.
+    fn find_writer(&mut self, context: &mut Context<'_>, unsaved: Option<String>) {
+        let is_likely = self.is_abrupt() || self.writer_since.is_some();
+        let quiet = if is_likely { QUIET_AFTER_ABORT } else { QUIET_AFTER_EXIT };
+        // The hook may write to the state after each save.
+        context.act(Action::FindWriter { quiet, since_save: unsaved.is_none() && !context.settings.after_save });
+        self.unsaved = unsaved;
+    }
+
+    fn searched(mut self, context: &mut Context<'_>, writer: Option<OtherWriter>) -> Next<Self> {
+        if let Some(OtherWriter { description, is_idle }) = writer {
+            if !is_idle || self.is_abrupt() || self.task.is_some() {
+                return self.wait_for_writer(context, description);
+            }
+            // A viewer of a database opens it for writing too, and must not fail a job that has completed.
+            let text = format!("warning: {description}, and its later writes are not saved");
+            context.say(Topic::Ended, self.own.saves.version, text);
+        }
+        self.writer_since = None;
+        let unsaved = self.unsaved.take();
+        self.leave(context, unsaved)
+    }
+
+    fn wait_for_writer(mut self, context: &mut Context<'_>, why: String) -> Next<Self> {
+        self.own.saves.unsaved.hold(context, &why);
+        if context.now < *self.writer_since.get_or_insert(context.now) + WRITER_WAIT {
+            self.retry_at = Some(context.now + self.backoff.next_delay());
+            return Next::Stay(self);
+        }
+        // The writer may be the program itself, which must not run twice on the same files.
+        let restart = self.is_abrupt().then_some("; the command restarts once that process has ended");
+        if self.task.take().is_some() {
+            let text = format!("it stays where it is, because {why}{}", restart.unwrap_or_default());
+            context.say(Topic::Waiting, self.own.saves.version, &text);
+            context.act(Action::Decline(text));
+            self.is_declined = true;
+        }
+        if self.is_declined && restart.is_some() {
+            self.retry_at = Some(context.now + MUST_SAVE_INTERVAL);
+            return Next::Stay(self);
+        }
+        self.leave(context, Some(why))
     }
 
     fn lost(self, fault: &Fault) -> Next<Self> {
@@ -108,7 +182,7 @@ impl Saving {
         } else if may_pass(fault) && context.now < self.until && self.task.is_none() {
             self.retry_at = Some(context.now + self.backoff.next_delay());
         } else {
-            return self.leave(context, Some(fault.to_string()));
+            self.find_writer(context, Some(fault.to_string()));
         }
         Next::Stay(self)
     }
@@ -131,6 +205,9 @@ impl Saving {
 
     /// Releases the name. `unsaved` is the reason why the last state was not saved, if it was not.
     fn leave(mut self, context: &mut Context<'_>, unsaved: Option<String>) -> Next<Self> {
+        if self.is_declined {
+            return Next::Enter(Transition::Restarted(self.own));
+        }
         if unsaved.is_none() {
             self.note_saved(context);
         }
@@ -146,10 +223,12 @@ impl Saving {
             self.retry_at = Some(context.now + MUST_SAVE_INTERVAL);
             return Next::Stay(self);
         }
+        let has_writer = self.writer_since.is_some();
+        let depart = |exit| if has_writer { Next::exit(exit) } else { Next::leave(Departure::Exit(exit)) };
         if self.gave_up || self.own.saves.is_unproven_trial(self.goal) {
             context.memory.set_outdated(self.own.epoch);
             context.write();
-            return Next::leave(Departure::Exit(self.exit));
+            return depart(self.exit);
         }
         let unsaved = format!("the last state could not be saved: {why}");
         if self.demoted {
@@ -158,8 +237,9 @@ impl Saving {
             self.own.saves.ack = None;
             return Next::Enter(Transition::Running(self.own));
         }
+        let first = if has_writer { "end that process before the lease expires; the state" } else { "it" };
         let hint = format!(
-            "it is at {}; start an agent on this machine to continue from it",
+            "{first} is at {}; start an agent on this machine to continue from it",
             context.settings.state.display()
         );
         let exit = match self.exit {
@@ -169,7 +249,7 @@ impl Saving {
             }
             fault @ Exit::Fault(_) => fault,
         };
-        Next::leave(Departure::Exit(exit))
+        depart(exit)
     }
 
     /// Records that the path holds a saved state, or warns that the newest version lacks some writes.
@@ -198,7 +278,14 @@ impl Saving {
         }
         if task == Task::Evacuate {
             return match (unsaved, context.settings.standby) {
-                (Some(_), _) => Next::Enter(Transition::Restarted(self.own)),
+                (Some(_), _) => {
+                    context.say(
+                        Topic::Restarting,
+                        self.own.saves.version,
+                        "the hand-over was given up: it stays here",
+                    );
+                    Next::Enter(Transition::Restarted(self.own))
+                }
                 (None, true) => Next::leave(Departure::Standby),
                 (None, false) => Next::leave(Departure::Exit(Exit::Done)),
             };

@@ -1,7 +1,8 @@
 //! Golden scripts: sequences of events, and the actions that the machine takes for each.
 //!
 //! A line `> TIME EVENT …` is an event, and the indented lines below it are the resulting actions. `UPDATE=1`
-//! rewrites them. An agent runs with `capture=closed` unless its `start` line says otherwise.
+//! rewrites them. An agent runs with `capture=closed` unless its `start` line says otherwise. Searches for other
+//! writers find none and are not shown, unless that line has the word `writers`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -58,6 +59,7 @@ fn saved_last_state_is_a_copy_only_while_its_version_can_exist() {
 struct Script {
     machine: Option<Machine>,
     now: Duration,
+    has_writers: bool,
 }
 
 impl Script {
@@ -70,7 +72,11 @@ impl Script {
                 printed.push_str(&format!("  {:?}\n", self.machine.as_ref().unwrap().status().proof));
                 continue;
             }
-            for action in self.line(line) {
+            let mut actions = self.line(line);
+            if actions.pop_if(|last| matches!(last, Action::FindWriter { .. }) && !self.has_writers).is_some() {
+                actions.extend(self.machine.as_mut().unwrap().handle(self.now, Event::OtherWriter(None)));
+            }
+            for action in actions {
                 printed.push_str(&format!("  {}\n", show(&action)));
             }
         }
@@ -86,6 +92,7 @@ impl Script {
                 let (machine, actions) =
                     Machine::start(self.now, words.settings(), "app/state".parse().unwrap(), words.mark());
                 self.machine = Some(machine);
+                self.has_writers = words.has("writers");
                 actions
             }
             [">", at, ..] => {
@@ -323,6 +330,12 @@ impl Words<'_> {
             "interrupted" => Event::Cut(Cut::Interrupted, Duration::ZERO),
             "not-copied" => Event::NotSaved(Unsaved::NotCopied(self.fault())),
             "overtaken" => Event::NotSaved(Unsaved::Overtaken(self.fault())),
+            "damaged" => Event::Damaged(self.fault()),
+            "no-writer" => Event::OtherWriter(None),
+            "writer" => Event::OtherWriter(Some(OtherWriter {
+                description: "process 9 writes".into(),
+                is_idle: self.has("idle"),
+            })),
             "after-saved" => Event::AfterSaved,
             "saved" => Event::Saved {
                 version: self.version("version").unwrap(),

@@ -6,6 +6,7 @@
 //! - `workload`: the processes that use the state; `process`: runs, pauses and stops the command; `hook`: user-supplied commands;
 //! - `state`: the state path and its marker file; `capture`: reads the state into `staging`;
 //! - `mount`: the file system over the state; `volatile`: marks a state whose fsyncs have not reached its disk;
+//!   `damage`: the write errors of that disk;
 //! - `local_node`: the local node; `startup`: waits for it; `lock`: allows one agent per name on that node;
 //!   `nested`: protects the state of another agent;
 //! - `note`, `status`: reports to the user and the node;
@@ -13,6 +14,7 @@
 
 pub(crate) mod args;
 mod capture;
+mod damage;
 mod hook;
 mod host;
 mod local_node;

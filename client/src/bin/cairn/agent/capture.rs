@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::cut::{Fingerprint, Handles, Limit, Survey};
-use cairn_client::agent::machine::{Capture, Cut, Look, Print, Writer};
+use cairn_client::agent::cut::{Fingerprint, Handles, Limit, MountWriters, Survey, find_writer};
+use cairn_client::agent::machine::{Capture, Cut, Look, OtherWriter, Print, Writer};
 use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
 use cairn_client::protocol::fault::{Fault, FileFault};
@@ -62,6 +62,8 @@ struct KnownFiles {
     newest: Arc<Survey>,
     /// The files of the save in progress.
     inspected: Arc<Survey>,
+    /// The processes under which the last mount was closed.
+    mount_writers: MountWriters,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -196,6 +198,25 @@ impl StateReader {
         Some(look)
     }
 
+    /// Records the processes that still write through the mount, which is about to be closed.
+    pub(super) async fn note_mount_writers(&self) {
+        let path = self.setup.state.path().to_owned();
+        let found = blocking(move |_| MountWriters::at(&path)).await;
+        lock(&self.known).mount_writers = found.unwrap_or_default();
+    }
+
+    /// Searches for a process that writes the state although the command has ended.
+    pub(super) async fn find_writer(&self, quiet: Duration, since_save: bool) -> Option<OtherWriter> {
+        let source = self.setup.state.source().filter(|_| !self.setup.state.is_blank())?;
+        let (saved, on_mount) = {
+            let known = lock(&self.known);
+            (since_save.then(|| Arc::clone(&known.inspected)), known.mount_writers.clone())
+        };
+        let found =
+            blocking(move |_| find_writer(&source, saved.as_deref(), quiet).or_else(|| on_mount.find(&source.path)));
+        found.await.unwrap_or_else(|fault| Some(OtherWriter { description: fault.to_string(), is_idle: false }))
+    }
+
     /// Takes a cut.
     pub(super) async fn cut(self: &Arc<Self>, pause: bool) -> (Cut, Duration) {
         let reader = Arc::clone(self);
@@ -233,7 +254,8 @@ impl StateReader {
         let staged = blocking(move |is_cancelled| {
             let (setup, mut cutter) = (&reader.setup, lock(&reader.cutter));
             let needs_pause = cutter.has_paused || setup.capture == Capture::Pause;
-            let staging = Staging { spool: setup.spool.get(), takes_patches, needs_pause, is_cancelled };
+            let staging =
+                Staging { spool: setup.spool.get(), damage: &setup.damage, takes_patches, needs_pause, is_cancelled };
             lock(&reader.series).stage(cutter.mirror()?, &staging, newest)
         });
         staged.await?.inspect(|staged| self.warn(&staged.warnings))

@@ -33,6 +33,7 @@ use super::capture::StateReader;
 use super::capture::cutter::CaptureSetup;
 use super::capture::mounted::MountedState;
 use super::capture::side_file;
+use super::damage::Damage;
 use super::hook::{HookCommands, Hooks};
 use super::local_node::{Home, guard_lock};
 use super::nested::check_replaceable;
@@ -99,8 +100,10 @@ pub(super) async fn run_agent(
     let client = home.client(REQUEST_MAX).await?;
     let paused = Arc::<PausedTime>::default();
     let staging = Arc::new(StagingArea::new(&home.spool, &state));
+    let damage = Damage::new(&state);
     let setup = CaptureSetup {
         state: state.clone(),
+        damage: damage.clone(),
         spool: Arc::clone(&staging),
         capture: config.settings.capture,
         pause_max,
@@ -120,6 +123,7 @@ pub(super) async fn run_agent(
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
         mounted,
         volatile: VolatileMarker::new(&state),
+        damage,
         reader,
         staging,
         status,
@@ -169,6 +173,7 @@ struct LinuxHost<'a, W> {
     /// `None` unless the command runs on a mount.
     mounted: Option<Arc<MountedState>>,
     volatile: VolatileMarker,
+    damage: Damage,
     workload: W,
     staging: Arc<StagingArea>,
     hooks: Hooks,
@@ -185,6 +190,13 @@ impl<W: Workload> LinuxHost<'_, W> {
     async fn until_standby_without_node(&self) {
         while !self.is_standby || self.phase.get() != "standby" || self.has_node() {
             sleep(NODE_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Records that the disk has all of the state, unless it has lost a write.
+    fn set_durable(&self) {
+        if let Err(fault) = self.damage.check().and_then(|()| self.volatile.set(false)) {
+            tracing::warn!("{fault}: the next agent here starts from the newest version");
         }
     }
 
@@ -331,8 +343,8 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     }
 
     async fn digest(&self) -> Option<Digest> {
-        // A state that may change at any moment must not be taken for a copy of a version.
-        if W::OUTLIVES_AGENT { None } else { self.state.digest().await }
+        // A state that may change at any moment, or is not on its disk, must not be taken for a copy of a version.
+        if W::OUTLIVES_AGENT || self.volatile.exists() { None } else { self.state.digest().await }
     }
 
     async fn is_as_loaded(&self) -> bool {
@@ -381,7 +393,8 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     }
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
-        if options.output.is_some() {
+        let is_to_path = options.output.is_some();
+        if is_to_path {
             self.workload.vacate()?;
             // A directory that is still as it was loaded has no other agent's lock in it.
             if !self.output.has_version() {
@@ -390,6 +403,11 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
             }
             self.reader.end_series().await;
         }
-        client.clone().loading_as(self.owner).load_in_place(options, &self.replaced, &self.output).await
+        let loaded =
+            client.clone().loading_as(self.owner).load_in_place(options, &self.replaced, &self.output).await?;
+        if is_to_path {
+            self.set_durable();
+        }
+        Ok(loaded)
     }
 }

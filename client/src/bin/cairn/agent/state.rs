@@ -210,8 +210,11 @@ impl StatePath {
         }
     }
 
-    /// Makes the state durable at the path.
-    pub(crate) async fn sync(&self) -> Result<(), FileFault> {
+    /// Makes the state durable at the path. `failed` receives an error of its files, even if the future was dropped.
+    pub(crate) async fn sync(
+        &self,
+        failed: impl FnOnce(io::Error) -> FileFault + Send + 'static,
+    ) -> Result<(), FileFault> {
         let (path, selection) = (self.path.clone(), self.selection.clone());
         let content = move || {
             let followed = if path.is_dir() { selected::followed(&path, &selection)? } else { Vec::new() };
@@ -219,7 +222,7 @@ impl StatePath {
         };
         let path = self.path.clone();
         let synced = tokio::task::spawn_blocking(move || {
-            content().map_err(|error| FileFault::new("sync", &path, &error))?;
+            content().map_err(failed)?;
             // Sync the directory entry too, in case the state was renamed into place.
             sync_folder_of(&path)
         });

@@ -11,7 +11,7 @@ use cairn_client::protocol::fault::FileFault;
 
 use super::state::StatePath;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct VolatileMarker(PathBuf);
 
 impl VolatileMarker {

@@ -13,6 +13,7 @@ use cairn_client::requests::spool::Spool;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 
+use crate::agent::damage::Damage;
 use crate::agent::process::messages::PauseEnd;
 use crate::agent::process::pauser::{PausedTime, Pauser};
 use crate::agent::staging::StagingArea;
@@ -32,6 +33,7 @@ const UNJOURNALED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(1),
 #[derive(Debug)]
 pub(crate) struct CaptureSetup {
     pub(crate) state: StatePath,
+    pub(crate) damage: Damage,
     pub(crate) spool: Arc<StagingArea>,
     pub(crate) capture: Capture,
     /// Longest pause of the command.

@@ -199,7 +199,7 @@ impl MountedState {
             }
             let is_volatile = state.fsyncs.is_some() && state.active().is_some();
             if let Some(listing) = cuts.listing.as_mut().filter(|_| !is_volatile) {
-                listing.sync().map_err(|error| FileFault::new("sync", path, &error))?;
+                listing.sync().map_err(|error| state.reader.setup.damage.report(&error))?;
             }
             state.reader.warn(&staged.warnings);
             Ok(staged)

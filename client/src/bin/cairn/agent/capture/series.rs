@@ -22,6 +22,7 @@ use rangemap::RangeSet;
 use tokio::runtime::Handle;
 
 use super::staged::{Content, Staged};
+use crate::agent::damage::Damage;
 use crate::agent::staging::StagingArea;
 
 /// Number of patches in a row that may fail before their parent is read again, in case no node has it.
@@ -57,6 +58,7 @@ enum Parent {
 /// The circumstances in which a cut is staged.
 pub(super) struct Staging<'a> {
     pub(super) spool: &'a Spool,
+    pub(super) damage: &'a Damage,
     /// Whether the cluster stores patches and images.
     pub(super) takes_patches: bool,
     pub(super) needs_pause: bool,
@@ -89,7 +91,7 @@ impl Series {
         staging: &Staging<'_>,
         newest: impl Future<Output = Option<NewestVersion>>,
     ) -> Result<Staged, Fault> {
-        let Staging { spool, takes_patches, needs_pause, is_cancelled } = *staging;
+        let Staging { spool, damage, takes_patches, needs_pause, is_cancelled } = *staging;
         let (target, Source { path, kind, .. }) = (spool.writer()?, mirror.source().clone());
         let failed = |error| FileFault::new("write to", target.path(), &error);
         self.staged += 1;
@@ -100,7 +102,7 @@ impl Series {
         };
         let patched = patched.map_err(failed)?;
         let attributes = (kind == Kind::File).then(|| mirror.describe_file()).transpose().map_err(failed)?;
-        mirror.sync_source().map_err(|error| FileFault::new("sync", &path, &error))?;
+        mirror.sync_source().map_err(|error| damage.report(&error))?;
         sync_folder_of(&path)?;
         let whole = Staged {
             number: (!is_tar).then_some(self.staged),

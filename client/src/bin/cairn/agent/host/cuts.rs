@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::agent::cut::Fingerprint;
 use cairn_client::agent::driver::REQUEST_MAX;
 use cairn_client::agent::host::{Host, StateCapture, StateMount};
-use cairn_client::agent::machine::{Cut, Look};
+use cairn_client::agent::machine::{Cut, Look, OtherWriter};
 use cairn_client::connection::Client;
 use cairn_client::protocol::fault::Fault;
 use cairn_client::requests::load::NewestVersion;
@@ -64,6 +64,7 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
 
     fn end_ownership(&self) {
         self.reader.end_ownership();
+        self.damage.end_ownership();
     }
 
     fn check(&self) -> Result<(), Fault> {
@@ -92,10 +93,13 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     async fn stage_cut(&self, client: &Client) -> Result<Staged, Fault> {
-        match &self.mounted {
+        let staged = match &self.mounted {
             Some(mounted) => mounted.stage(client, self.open_newest(client)).await,
             None => self.reader.stage_cut(client, self.open_newest(client)).await,
-        }
+        };
+        // An unchanged cut confirms fsyncs without a save.
+        self.damage.check()?;
+        staged
     }
 
     async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
@@ -108,10 +112,21 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     async fn sync(&self) -> Result<(), Fault> {
-        Ok(self.state.sync().await?)
+        let damage = self.damage.clone();
+        self.state.sync(move |error| damage.report(&error)).await?;
+        Ok(self.damage.check()?)
+    }
+
+    async fn until_damaged(&self) -> Fault {
+        self.damage.until_found().await.into()
+    }
+
+    async fn find_writer(&self, quiet: Duration, since_save: bool) -> Option<OtherWriter> {
+        self.reader.find_writer(quiet, since_save).await
     }
 
     async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
+        self.damage.check()?;
         match &self.mounted {
             Some(mounted) => mounted.save(client, options).await,
             None => self.reader.save(client, options).await,
@@ -120,6 +135,9 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
 
     fn set_saved(&self, are_in_use: bool) {
         self.reader.set_saved(are_in_use);
+        if self.mounted.is_none() {
+            self.set_durable();
+        }
     }
 }
 
@@ -132,14 +150,18 @@ impl<W: Workload> StateMount for LinuxHost<'_, W> {
             }
             mounted.mount(&self.any_client(REQUEST_MAX), loaded).await?;
         }
+        self.damage.check()?;
         Ok(self.volatile.set(self.waiting().is_some())?)
     }
 
     async fn unmount(&self) {
+        if self.on_mount().is_some() {
+            self.reader.note_mount_writers().await;
+        }
         if let Some(mounted) = &self.mounted
             && mounted.unmount().await
             && self.is_volatile()
-            && let Err(fault) = self.state.sync().await.and_then(|()| self.volatile.set(false))
+            && let Err(fault) = self.sync().await.and_then(|()| Ok(self.volatile.set(false)?))
         {
             tracing::warn!("{fault}: the next agent here starts from the newest version");
         }
