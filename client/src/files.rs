@@ -4,6 +4,7 @@
 //! - [`source`]: a file that is checked for changes while it is read; [`tree`]: a directory as a tar stream or
 //!   an image;
 //! - [`writers`]: whether a file is open for writing; [`fcntl`]: the system calls for that;
+//! - `shared_map`: a memory map, for probes of a file system;
 //! - [`sqlite`]: recognises databases and their side files, and folds them into one.
 //!
 //! **Writing**, from the top layer down
@@ -18,6 +19,7 @@ pub(crate) mod atomic_file;
 pub(crate) mod blocking;
 pub mod fcntl;
 pub mod replaced;
+pub(crate) mod shared_map;
 mod sibling;
 pub mod source;
 pub mod sqlite;

@@ -57,8 +57,12 @@ const IMPURE: [&str; 12] = [
 ];
 
 /// The only files that may contain `unsafe`.
-const UNSAFE: [&str; 3] =
-    ["client/src/bin/cairn/agent/mount/allocator.rs", "client/src/files/fcntl.rs", "store/src/disk/write_back.rs"];
+const UNSAFE: [&str; 4] = [
+    "client/src/bin/cairn/agent/mount/allocator.rs",
+    "client/src/files/fcntl.rs",
+    "client/src/files/shared_map.rs",
+    "store/src/disk/write_back.rs",
+];
 
 /// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;

@@ -14,6 +14,7 @@
 //!
 //! - `handles`: the files that the program's processes have open or mapped.
 //! - `source`: the entries that make up a state. `stamp`: the metadata that shows a change.
+//!   `times`: how far a file system lets that be trusted.
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
 //!   `other_writers`: who still does so after the program has ended.
 //! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes. `reader`: updates them.
@@ -32,6 +33,7 @@ mod stamp;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod times;
 mod tracker;
 mod version;
 
@@ -41,6 +43,7 @@ pub use other_writers::{MountWriters, find_writer};
 pub use source::Source;
 pub use stamp::Inode;
 pub use survey::Survey;
+pub use times::probe_file_system;
 pub use tracker::{Change, Changing, Frozen, Listing, Tracker};
 pub use version::{CutFiles, Versions};
 

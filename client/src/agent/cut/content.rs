@@ -11,6 +11,7 @@ use super::handles::Use;
 use super::pages::{CHUNK_BYTES, Chunk, Pages, Store};
 use super::reader::{Reader, Unread};
 use super::stamp::FileStamp;
+use super::times::Times;
 use crate::files::sqlite::LogPosition;
 use crate::files::tree::extent::{self, Extent};
 use crate::files::tree::image::PAGE;
@@ -69,6 +70,19 @@ impl Content {
     /// Returns whether the mirror certainly has the content of a file with this stamp.
     pub(super) fn is_current(&self, stamp: FileStamp) -> bool {
         self.stamp == Some(stamp) && self.is_settled && !self.hides_changes
+    }
+
+    /// Returns whether the file can change at any time without a new stamp.
+    pub(super) fn may_hide_changes(&self) -> bool {
+        self.used.may_be_mapped || self.used.times.hide_changes(self.is_database)
+    }
+
+    /// Makes the next scan read the whole file, unless no process could have had it mapped at the last read.
+    pub(super) fn distrust(&mut self) {
+        if self.used.times != Times::Exact {
+            self.is_settled = false;
+            self.log = None;
+        }
     }
 
     /// Returns whether the file has changed, and probably in few pages.

@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 
 use super::stamp::{self, Inode};
+use super::times::Times;
 use crate::files::writers::{self, Writers};
 
 /// The mode bit of a link in `/proc/PID/fd` whose file is open for writing.
@@ -39,10 +40,11 @@ pub(super) struct Use {
     pub(super) writer: WritingProcess,
     /// Whether the file may change without a change of its times, through a memory map.
     pub(super) may_be_mapped: bool,
+    pub(super) times: Times,
 }
 
 impl Use {
-    pub(super) const CLOSED: Self = Self { writer: WritingProcess::None, may_be_mapped: false };
+    pub(super) const CLOSED: Self = Self { writer: WritingProcess::None, may_be_mapped: false, times: Times::Exact };
 
     pub(super) fn is_open(self) -> bool {
         !matches!(self.writer, WritingProcess::None | WritingProcess::Unknown)
@@ -66,7 +68,7 @@ pub struct Handles {
     /// Whether some process could not be examined, for example because it is not dumpable.
     is_partial: bool,
     /// The time just before the processes were examined, since 1970.
-    pub(super) at: Duration,
+    pub at: Duration,
 }
 
 impl Handles {
@@ -121,8 +123,16 @@ impl Handles {
 
     fn add_maps(&mut self, folder: &Path) -> io::Result<()> {
         let maps = fs::read(folder.join("maps"))?;
-        for (inode, is_writable) in String::from_utf8_lossy(&maps).lines().filter_map(shared_map) {
-            *self.mapped.entry(inode).or_default() |= is_writable;
+        let maps = String::from_utf8_lossy(&maps);
+        for (inode, is_writable, path) in maps.lines().filter_map(shared_map).collect::<HashSet<_>>() {
+            // On overlayfs, older kernels show the inode number of the upper layer.
+            let find =
+                |path| statx(CWD, folder.join("root").join(path), AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok();
+            for inode in
+                path.filter(|_| is_writable).and_then(find).map(|file| file.stx_ino).into_iter().chain([inode])
+            {
+                *self.mapped.entry(inode).or_default() |= is_writable;
+            }
         }
         Ok(())
     }
@@ -133,13 +143,16 @@ impl Handles {
         let map = self.mapped.get(&stat.st_ino);
         let writer = WritingProcess::Program { appends: descriptor.is_some_and(|descriptor| descriptor.appends) };
         // A read-only map of a file that is open for writing can be made writable for a moment.
-        (descriptor.is_some() || map == Some(&true))
-            .then_some(Use { writer, may_be_mapped: map.is_some() || self.is_partial })
+        (descriptor.is_some() || map == Some(&true)).then_some(Use {
+            writer,
+            may_be_mapped: map.is_some() || self.is_partial,
+            times: Times::AfterSync,
+        })
     }
 
     /// Returns the use of a file, which must be open read-only.
     pub(super) fn use_of(&self, stat: &Stat, file: &File) -> Use {
-        self.own_use(stat).unwrap_or_else(|| {
+        let used = self.own_use(stat).unwrap_or_else(|| {
             let writer = match (writers::of(file), self.is_partial) {
                 (Writers::Absent, _) => WritingProcess::None,
                 (Writers::Unknown, false) => WritingProcess::Unknown,
@@ -147,8 +160,15 @@ impl Handles {
                 (Writers::Present, false) => WritingProcess::Other,
                 (Writers::Present, true) => WritingProcess::Program { appends: false },
             };
-            Use { writer, may_be_mapped: !matches!(writer, WritingProcess::None | WritingProcess::Unknown) }
-        })
+            let times = if writer == WritingProcess::None { Times::Exact } else { Times::AfterSync };
+            Use { writer, may_be_mapped: !matches!(writer, WritingProcess::None | WritingProcess::Unknown), times }
+        });
+        Use { times: used.times.max(Times::of(stat, file)), ..used }
+    }
+
+    /// Returns the use of a file that has not changed since it had the use `before`, without opening it.
+    pub(super) fn use_after(&self, stat: &Stat, before: Use) -> Use {
+        Use { times: before.times, ..self.own_use(stat).unwrap_or(Use::CLOSED) }
     }
 
     /// Returns the inodes that the program has opened for writing, except its standard output and error.
@@ -163,12 +183,16 @@ fn appends(info: &str) -> bool {
     flags.is_some_and(|flags| OFlags::from_bits_retain(flags).contains(OFlags::APPEND))
 }
 
-/// Parses a line of `/proc/PID/maps`. If it is a shared map of an existing file, returns the inode number and whether
-/// the map is writable.
-fn shared_map(line: &str) -> Option<(u64, bool)> {
+/// Parses a line of `/proc/PID/maps`. If it is a shared map, returns the inode number, whether the map is writable, and
+/// the path below the process's root.
+///
+/// A deleted name may belong to a file with other names, or to shared memory whose number a file has by chance. Such a map
+/// counts as read-only, so it matters only beside a descriptor.
+fn shared_map(line: &str) -> Option<(u64, bool, Option<&str>)> {
     let mut fields = line.split(' ');
-    let rights = fields.nth(1).filter(|rights| rights.ends_with('s') && !line.ends_with(" (deleted)"))?;
-    Some((fields.nth(2)?.parse().ok()?, rights.contains('w')))
+    let rights = fields.nth(1).filter(|rights| rights.ends_with('s'))?;
+    let path = line.split_once('/').map(|(_, path)| path).filter(|path| !path.ends_with(" (deleted)"));
+    Some((fields.nth(2)?.parse().ok()?, rights.contains('w') && path.is_some(), path))
 }
 
 #[cfg(test)]
@@ -176,10 +200,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_shared_maps_of_existing_files_count() {
-        let map = |rights: &str, path: &str| shared_map(&format!("7f00-7f10 {rights} 00000000 fe:00 42     {path}"));
-        assert_eq!(map("rw-s", "/srv/a file"), Some((42, true)));
-        assert_eq!(map("r--s", "/srv/db"), Some((42, false)));
-        assert_eq!([map("rw-p", "/srv/db"), map("rw-s", "/dev/zero (deleted)"), shared_map("")], [None; 3]);
+    fn only_shared_maps_count_and_deleted_ones_as_read_only() {
+        for (rights, path, expected) in [
+            ("rw-s", "/srv/a file", Some((42, true, Some("srv/a file")))),
+            ("r--s", "/srv/db", Some((42, false, Some("srv/db")))),
+            ("rw-s", "/dev/zero (deleted)", Some((42, false, None))),
+            ("rw-p", "/srv/db", None),
+        ] {
+            assert_eq!(shared_map(&format!("7f00-7f10 {rights} 00000000 fe:00 42     {path}")), expected);
+        }
     }
 }

@@ -14,7 +14,7 @@ use rustix::fs::{FileType, Stat, fstat, stat};
 
 pub use self::quiet::Unconfirmed;
 use super::content::Content;
-use super::handles::{Handles, Use, WritingProcess};
+use super::handles::{Handles, WritingProcess};
 use super::pages::Store;
 use super::reader::{Reader, Unread};
 use super::source::{ENTRIES_MAX, Source};
@@ -148,6 +148,11 @@ impl Mirror {
         self.scan(&mut scan).map(|()| scan.copied)
     }
 
+    /// Makes the next scan compare the bytes of each file whose stamp is no proof. A last cut has no audit after it.
+    pub fn distrust_stamps(&mut self) {
+        self.contents.values_mut().for_each(Content::distrust);
+    }
+
     /// Takes a cut: scans the state, and checks that nothing has changed since `handles` were taken. `is_paused`
     /// states whether their processes have been stopped since then.
     pub fn cut(&mut self, handles: &Handles, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
@@ -243,6 +248,10 @@ impl Mirror {
             // Another name of the same file.
             return Ok(());
         }
+        if content.scan == self.scans && !scan.is_ahead {
+            // The file has changed between two of its names, or two files have the same inode number.
+            return Err(Dropped::Changed(self.path_of(found.path)));
+        }
         let own_use = scan.handles.own_use(&found.stat);
         let is_current = content.is_current(stamp) && !own_use.is_some_and(|used| used.may_be_mapped);
         let is_audited = (is_current || content.log.is_some()) && scan.is_ahead && self.audits(content);
@@ -252,7 +261,7 @@ impl Mirror {
         let is_skipped = is_current && !is_audited;
         // An encrypted database is recognised only once it has a log, and a lock changes no times.
         if is_skipped && !content.is_database && self.source.kind == Kind::Tree {
-            content.used = own_use.unwrap_or(Use::CLOSED);
+            content.used = scan.handles.use_after(&found.stat, content.used);
             return Ok(());
         }
         if let Some(used) = own_use.filter(|_| scan.is_ahead && !is_audited && content.has_few_changes(stamp))
@@ -269,7 +278,7 @@ impl Mirror {
             return Err(Dropped::Unjournaled(path));
         }
         if is_skipped {
-            content.used = own_use.unwrap_or(Use::CLOSED);
+            content.used = scan.handles.use_after(&found.stat, content.used);
             // The next round of the log overwrites an old position sooner.
             if content.log.is_some() && !scan.is_ahead {
                 let now = LogPosition::read(&path, &file, None).map(|(now, _)| now);
@@ -281,7 +290,7 @@ impl Mirror {
         content.used = scan.handles.use_of(&found.stat, &file);
         // SQLite writes synchronously, so none of its writes is under way during a pause.
         let may_be_writing = content.used.is_open() && !(scan.is_paused && content.is_database);
-        content.is_settled = !content.used.may_be_mapped && stamp.is_settled(scan.handles.at, may_be_writing);
+        content.is_settled = !content.may_hide_changes() && stamp.is_settled(scan.handles.at, may_be_writing);
         content.attributes =
             Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
         scan.copied += self.read(content, found, &file, scan.must_stop)?;
@@ -377,7 +386,7 @@ impl Mirror {
     fn differs(&mut self, found: &Found<'_>, is_paused: bool, must_stop: &Limit<'_>) -> Result<bool, Dropped> {
         let inode = stamp::inode(&found.stat);
         let is_exposed = |content: &Content| {
-            content.used.may_be_mapped && (!is_paused || content.used.writer == WritingProcess::Other)
+            content.may_hide_changes() && (!is_paused || content.used.writer == WritingProcess::Other)
         };
         if !self.contents.get(&inode).is_some_and(is_exposed) {
             return Ok(false);

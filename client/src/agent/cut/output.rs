@@ -132,7 +132,16 @@ impl Mirror {
         if is_tree && !is_complete {
             sync_tree(&self.source.path, &open_root(&self.source.path)?)?;
         }
+        let changed: Vec<Inode> = changed.iter().map(|entry| stamp::inode(&entry.stat)).collect();
         self.synced = with_data().map(|entry| (stamp::inode(&entry.stat), state(entry))).collect();
+        for inode in changed {
+            // A store between the read and the sync has left no trace. All later ones change the stamp.
+            self.contents
+                .get_mut(&inode)
+                .into_iter()
+                .filter(|content| !content.is_database)
+                .for_each(Content::distrust);
+        }
         Ok(())
     }
 

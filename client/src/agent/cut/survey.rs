@@ -6,6 +6,7 @@ use std::io::Read;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
@@ -14,6 +15,7 @@ use rustix::fs::FileType;
 use super::handles::{Handles, Use, WritingProcess};
 use super::source::{ENTRIES_MAX, Source};
 use super::stamp::{FileStamp, Inode};
+use super::times::Times;
 use crate::agent::machine::{self, Open};
 use crate::files::sqlite::{Databases, INDEX, is_database};
 
@@ -46,9 +48,11 @@ impl Survey {
         let mut survey = Self::default();
         let walked = source.walk(&mut |found| {
             let stamp = FileStamp::of(&found.stat);
-            let is_idle = |was: &Surveyed| was.stamp == stamp && !was.used.is_open() && !was.is_sqlite;
-            if source.kind == Kind::Tree && self.files.get(found.path).is_some_and(is_idle) {
-                survey.add(source, found.path, stamp, handles.own_use(&found.stat).unwrap_or(Use::CLOSED), false);
+            let is_idle = |was: &&Surveyed| was.stamp == stamp && !was.used.is_open() && !was.is_sqlite;
+            if source.kind == Kind::Tree
+                && let Some(was) = self.files.get(found.path).filter(is_idle)
+            {
+                survey.add(source, found.path, stamp, handles.use_after(&found.stat, was.used), false);
             } else if found.kind() == FileType::RegularFile && !survey.is_index(found.path) {
                 match found.open() {
                     Ok(file) => {
@@ -111,7 +115,14 @@ impl Survey {
 
     /// Returns whether a file may change without a change of its times.
     pub fn may_hide_changes(&self) -> bool {
-        self.mapped().next().is_some()
+        self.mapped().next().is_some() || self.files.values().any(|file| file.used.times == Times::Unreliable)
+    }
+
+    /// Returns whether every change after the time `at` gives a file other times. The last sync of the state has followed
+    /// the time `synced_at`. Both count from 1970.
+    pub fn is_settled(&self, at: Duration, synced_at: Duration) -> bool {
+        let since = |file: &Surveyed| if file.used.times == Times::Exact || file.is_sqlite { at } else { synced_at };
+        !self.may_hide_changes() && self.files.values().all(|file| file.stamp.is_settled(since(file), false))
     }
 
     /// Reads the files that may change without a change of their times, and returns their paths and hashes.
@@ -136,7 +147,9 @@ impl Survey {
 
     fn mapped(&self) -> impl Iterator<Item = &Vec<u8>> {
         // SQLite does not write through maps.
-        self.ordinary().filter(|(_, file)| file.used.may_be_mapped).map(|(path, _)| path)
+        self.ordinary()
+            .filter(|(_, file)| file.used.may_be_mapped || file.used.times.hide_changes(false))
+            .map(|(path, _)| path)
     }
 
     /// Returns the relative path of a file other than a database that was changed, added or removed since `before`.
@@ -196,8 +209,6 @@ impl Surveyed {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// Parses files of the form `NAME:INODE:SIZE`, followed by `:w` if open, or `:a` if open for appending.
@@ -210,7 +221,7 @@ mod tests {
             let stamp = FileStamp { inode, size, modified: (0, 0), changed: Duration::ZERO };
             let writer =
                 parts.get(3).map_or(WritingProcess::None, |mode| WritingProcess::Program { appends: *mode == "a" });
-            let used = Use { writer, may_be_mapped: false };
+            let used = Use { writer, ..Use::CLOSED };
             survey.add(&source, parts[0].as_bytes(), stamp, used, parts[0].ends_with(".db"));
         }
         survey

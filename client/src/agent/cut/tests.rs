@@ -1,6 +1,7 @@
 //! Tests of the mirror. The test itself plays the program, and is "paused" while it takes a cut.
 
 mod checkpoints;
+mod maps;
 mod quiet;
 mod tracked;
 
@@ -35,7 +36,10 @@ struct World {
 
 impl World {
     fn new(kind: Kind) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        Self::within(tempfile::tempdir().unwrap(), kind)
+    }
+
+    fn within(dir: TempDir, kind: Kind) -> Self {
         let source = Source { path: dir.path().join("state"), kind, selection: Default::default() };
         if kind == Kind::Tree {
             fs::create_dir(&source.path).unwrap();

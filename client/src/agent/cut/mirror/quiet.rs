@@ -18,14 +18,11 @@ use rustix::fs::{Stat, stat, statfs};
 use super::{Body, Dropped, Limit, Mirror, MirrorEntry, Scan, WALKED_TWICE_MAX, await_tick};
 use crate::agent::cut::handles::{Handles, WritingProcess};
 use crate::agent::cut::stamp::{self, FileStamp};
+use crate::agent::cut::times::LOCAL_FILE_SYSTEMS;
 use crate::files::tree::walk::walk_names;
 
 /// Time without a change after which an entry will probably not change around the next pause either.
 const QUIET_AFTER: Duration = Duration::from_secs(5);
-/// The `statfs` types of ext4, XFS, Btrfs, F2FS, ZFS, bcachefs, tmpfs and overlayfs. Network and FUSE file systems may
-/// report cached or constant times for a directory.
-const EXACT_FILE_SYSTEMS: [u32; 8] =
-    [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e, 0x0102_1994, 0x794c_7630];
 
 /// The positions of the entries that a pause has read again. It is a cut only after [`Mirror::confirm`].
 #[derive(Debug)]
@@ -56,7 +53,7 @@ impl Mirror {
         let folders = self.entries.iter().filter(|entry| matches!(entry.body, Body::Folder(_)));
         folders.filter(|folder| devices.insert(folder.stat.st_dev)).all(|folder| {
             statfs(self.path_of(&folder.path))
-                .is_ok_and(|system| EXACT_FILE_SYSTEMS.contains(&(system.f_type as u32)))
+                .is_ok_and(|system| LOCAL_FILE_SYSTEMS.contains(&(system.f_type as u32)))
         })
     }
 

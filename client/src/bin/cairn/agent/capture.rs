@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::cut::{Fingerprint, Handles, Limit, MountWriters, Survey, find_writer};
+use cairn_client::agent::cut::{Fingerprint, Handles, Limit, MountWriters, Survey, find_writer, probe_file_system};
 use cairn_client::agent::machine::{Capture, Cut, Look, OtherWriter, Print, Writer};
 use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
@@ -62,6 +62,10 @@ struct KnownFiles {
     newest: Arc<Survey>,
     /// The files of the save in progress.
     inspected: Arc<Survey>,
+    /// The time of that save's inspection, since 1970.
+    inspected_at: Duration,
+    /// The same for the last save that has succeeded, and has therefore synced the state.
+    synced_at: Duration,
     /// The processes under which the last mount was closed.
     mount_writers: MountWriters,
 }
@@ -80,6 +84,12 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce(&Limit<'_>) -> T + Send +
 
 impl StateReader {
     pub(super) fn new(setup: CaptureSetup) -> Self {
+        if !setup.capture.is_mounted()
+            && !setup.has_snapshot
+            && let Some(warning) = probe_file_system(setup.state.path())
+        {
+            tracing::warn!("{warning}");
+        }
         Self {
             setup,
             pauser: CurrentPauser::default(),
@@ -128,13 +138,17 @@ impl StateReader {
     pub(super) async fn begin_run(&self, has_closed_version: bool) {
         let source =
             (has_closed_version && self.setup.capture == Capture::Auto).then(|| self.setup.state.source()).flatten();
-        let surveyed = blocking(|_| source.map(|source| Survey::of(&source, &Handles::of(&[])).closed())).await;
+        let handles = Handles::of(&[]);
+        // The command has not mapped any file yet.
+        lock(&self.known).synced_at = handles.at;
+        let surveyed = blocking(move |_| source.map(|source| Survey::of(&source, &handles).closed())).await;
         lock(&self.known).newest = Arc::new(surveyed.ok().flatten().unwrap_or_default());
     }
 
     /// Records that the files of the last inspection or cut are now those of the newest version.
     pub(super) fn set_saved(&self, are_in_use: bool) {
         let mut known = lock(&self.known);
+        known.synced_at = known.inspected_at;
         if are_in_use || known.inspected.writer() != Writer::Open {
             known.newest = Arc::clone(&known.inspected);
         }
@@ -168,8 +182,7 @@ impl StateReader {
             let is_audit_due =
                 |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
             let is_open = survey.writer() == Writer::Open || survey.has_database();
-            let must_read = survey.may_hide_changes() || is_open && self.cutter.try_lock().is_ok_and(is_audit_due);
-            print.sure &= !must_read;
+            print.sure &= !(is_open && self.cutter.try_lock().is_ok_and(is_audit_due));
         }
         let mut side_file = None;
         if source.kind == Kind::File && !self.setup.has_snapshot {
@@ -184,15 +197,18 @@ impl StateReader {
             )]);
         }
         let mut known = lock(&self.known);
+        print.sure &= survey.is_settled(handles.at, known.synced_at);
         let look = Look {
             sound: survey.has_only_databases(),
             open: survey.open(&known.newest),
             has_database: survey.has_database(),
             has_side_file: side_file.is_some(),
-            prefers_cut,
+            // The mirror finds out that nothing has changed without writing a copy.
+            prefers_cut: prefers_cut || survey.may_hide_changes(),
             ..Look::new(print, survey.writer())
         };
         if is_for_save {
+            known.inspected_at = handles.at;
             known.inspected = Arc::new(survey);
         }
         Some(look)

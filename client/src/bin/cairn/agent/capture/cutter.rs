@@ -122,6 +122,9 @@ impl Cutter {
             Some(mirror) => mirror,
             None => new_mirror(spool, source).map_err(|error| request.explain(Dropped::Store(error)))?,
         };
+        if setup.has_command && request.pauser.is_none() {
+            mirror.distrust_stamps();
+        }
         let last = self.last.take();
         self.read_at = Some(Instant::now());
         let mut result = request
