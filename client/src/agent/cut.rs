@@ -20,9 +20,11 @@
 //! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes. `reader`: updates them.
 //! - `tracker`: the changes below a mount, and their cuts.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
+//!   `joint_commit`: lets both roll back an unfinished commit of several SQLite databases.
 
 mod content;
 mod handles;
+mod joint_commit;
 mod mirror;
 mod other_writers;
 mod output;

@@ -37,7 +37,7 @@ pub const RESERVED_BYTE: u32 = PENDING_BYTE + 1;
 pub const SHARED_BYTES: Range<u32> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 /// File name suffixes of a database's sidecars: the rollback journal, the write-ahead log and the log's index.
 pub(crate) const SIDECARS: [&str; 3] = [JOURNAL, LOG, INDEX];
-pub(super) const JOURNAL: &str = "-journal";
+pub(crate) const JOURNAL: &str = "-journal";
 const LOG: &str = "-wal";
 /// Suffix of the index of a write-ahead log, which SQLite can always rebuild.
 pub(crate) const INDEX: &str = "-shm";
@@ -112,6 +112,18 @@ pub fn is_in_joint_commit(database: &Path) -> bool {
     at.is_some_and(|at| at > 0 && journal.read_exact_at(&mut end, at).is_ok()) && end == JOURNAL_MAGIC
 }
 
+/// Returns the path of the super-journal that the last bytes of a journal name.
+pub(crate) fn super_journal_in(tail: &[u8]) -> Option<&[u8]> {
+    let (rest, _checksum) = tail.strip_suffix(&JOURNAL_MAGIC)?.split_last_chunk::<4>()?;
+    let (rest, length) = rest.split_last_chunk()?;
+    rest.get(rest.len().checked_sub(u32::from_be_bytes(*length) as usize)?..)
+}
+
+/// Returns the path of the main database, if `path` is named like a super-journal.
+pub(crate) fn database_of_super_journal(path: &[u8]) -> Option<&[u8]> {
+    path.get(..path.len().checked_sub(SUPER_JOURNAL_CHARS)?)?.strip_suffix(SUPER_JOURNAL)
+}
+
 fn begins_with<const N: usize>(file: &File, magic: [u8; N]) -> bool {
     let mut start = [0; N];
     file.read_exact_at(&mut start, 0).is_ok() && start == magic
@@ -172,8 +184,7 @@ impl Databases {
     /// Returns whether a file is a sidecar of a known database. In name order, databases come before their sidecars.
     pub fn own(&self, path: &[u8]) -> bool {
         let mut owners = SIDECARS.iter().filter_map(|end| path.strip_suffix(end.as_bytes()));
-        let shared = path.len().checked_sub(SUPER_JOURNAL_CHARS).and_then(|end| path.get(..end));
-        let shared = shared.and_then(|start| start.strip_suffix(SUPER_JOURNAL));
+        let shared = database_of_super_journal(path);
         owners.any(|owner| self.contains(owner)) || shared.is_some_and(|owner| self.contains(owner))
     }
 }

@@ -10,6 +10,7 @@ use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 
 use super::content::Content;
+use super::joint_commit::Journals;
 use super::mirror::{Body, Fingerprint, Limit, Mirror, MirrorEntry};
 use super::stamp::{self, FileStamp, Inode};
 use crate::files::sync::{SYNCED_ALONE_MAX, sync_tree};
@@ -50,14 +51,25 @@ impl Mirror {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Writes the cut of a directory as a tar stream. It has the same bytes as `tree::pack` gives.
+    /// Writes the cut of a directory as a tar stream. Outside a joint commit, `tree::pack` gives the same bytes.
     pub fn write_tree(&mut self, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
         let mut stream = TarStream::new(target);
-        for (entry, inode) in self.list()? {
+        let (listed, mut journals) = (self.list()?, Journals::default());
+        listed.iter().for_each(|(entry, inode)| journals.add(entry, *inode));
+        let uncommitted = journals.uncommitted(self)?;
+        for (entry, inode) in listed {
             let content = self.contents.get(&inode);
             stream.add(&entry, content.map_or(&[], |content| &content.extents), |buffer, offset| {
                 check_needed(must_stop)?;
-                content.ok_or(ErrorKind::NotFound)?.pages.read(&self.store, buffer, offset)
+                let content = content.ok_or(ErrorKind::NotFound)?;
+                content.pages.read(&self.store, buffer, offset)?;
+                if uncommitted.contains(&inode)
+                    && offset + buffer.len() as u64 == content.size()
+                    && let Some(last) = buffer.last_mut()
+                {
+                    *last = 0;
+                }
+                Ok(())
             })?;
         }
         stream.finish()

@@ -1,6 +1,7 @@
 //! Tests of the mirror. The test itself plays the program, and is "paused" while it takes a cut.
 
 mod checkpoints;
+mod joint_commits;
 mod maps;
 mod quiet;
 mod tracked;
@@ -77,13 +78,19 @@ impl World {
         self.versions.advance(&mut self.mirror).unwrap();
         let file =
             written(|file| self.versions.write_patch(&self.mirror, &self.versions.patch(), file, NEVER).unwrap());
-        let (patch, data_at) = read_patch_file(&Memory(file.clone())).unwrap();
-        self.saved.resize(patch.size() as usize, 0);
-        patch.apply(0, &mut self.saved, &mut &file[data_at as usize..]).unwrap();
+        let patch = apply(&file, &mut self.saved);
         assert!(self.saved == written(|file| self.versions.write_whole(&self.mirror, file, NEVER).unwrap()));
         self.versions.set_saved();
         patch
     }
+}
+
+/// Applies the spool file of a patch to a version.
+fn apply(file: &[u8], version: &mut Vec<u8>) -> Patch {
+    let (patch, data_at) = read_patch_file(&Memory(file.to_vec())).unwrap();
+    version.resize(patch.size() as usize, 0);
+    patch.apply(0, version, &mut &file[data_at as usize..]).unwrap();
+    patch
 }
 
 struct Memory(Vec<u8>);

@@ -6,7 +6,7 @@
 
 mod image;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
@@ -19,6 +19,7 @@ use rangemap::{RangeMap, RangeSet};
 
 pub(super) use self::image::FileKey;
 use super::content::{Content, data_in};
+use super::joint_commit::Journals;
 use super::mirror::{Limit, Mirror};
 use super::output::check_needed;
 use super::pages::Store;
@@ -71,14 +72,25 @@ pub struct Versions {
     layout: Layout<FileKey>,
     /// The hashes of the pages that come from the sidecars of a database. Most of them later move to the database.
     in_sidecars: Vec<(Range<u64>, u128)>,
+    journals: Journals,
+    /// The journals whose last byte is left out.
+    uncommitted: BTreeSet<Inode>,
 }
 
 impl Versions {
     /// Starts a series. A directory continues the layout of the image with the index `earlier`, so that the nodes find
     /// few changes in the first version.
     pub fn new(earlier: Option<&Index>) -> Self {
-        let (origins, unsaved, in_sidecars) = Default::default();
-        Self { size: 0, origins, unsaved, layout: earlier.map_or_else(Layout::new, Layout::of), in_sidecars }
+        let (origins, unsaved, in_sidecars, journals, uncommitted) = Default::default();
+        Self {
+            size: 0,
+            origins,
+            unsaved,
+            layout: earlier.map_or_else(Layout::new, Layout::of),
+            in_sidecars,
+            journals,
+            uncommitted,
+        }
     }
 
     /// Returns the size of the version, in bytes.
@@ -91,7 +103,7 @@ impl Versions {
         let changes = mirror.contents.iter_mut().map(|(inode, content)| (Some(*inode), content.pages.take_changes()));
         let changes: SourceChanges = changes.map(|(file, bytes)| (file, bytes.into_iter().collect())).collect();
         if mirror.source.kind == Kind::Tree {
-            return self.lay_out(image::entries_of(mirror)?, changes);
+            return self.lay_out(image::entries_of(mirror)?, changes, mirror);
         }
         let (size, origins) = map_file(mirror)?;
         let mut changed = compare(&self.origins, &origins, &changes);

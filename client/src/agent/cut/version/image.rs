@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::io;
 
-use super::{Origin, Origins, SourceChanges, Versions, compare};
+use super::{CutFiles, Origin, Origins, SourceChanges, Versions, compare};
 use crate::agent::cut::content::pages_in;
+use crate::agent::cut::joint_commit::Journals;
 use crate::agent::cut::mirror::Mirror;
 use crate::agent::cut::stamp::Inode;
 use crate::agent::cut::tracker::{Listing, Revision};
@@ -29,8 +30,10 @@ impl Versions {
 
     /// Works like [`Versions::advance`] for a listing, at a cost that follows its changes.
     pub fn follow(&mut self, listing: &mut Listing) -> io::Result<()> {
-        let Revision { is_whole, paths, inodes, bytes } = listing.take_revision();
+        let Revision { is_whole, paths, mut inodes, bytes } = listing.take_revision();
         let mut changes: SourceChanges = bytes.into_iter().map(|(file, bytes)| (Some(file), bytes)).collect();
+        // The end of a joint commit changes the version of its journals, but not their files.
+        inodes.extend(&self.uncommitted);
         if !is_whole && !self.origins.is_empty() {
             let files: Vec<FileKey> = inodes.iter().map(|inode| (*inode, 0)).collect();
             let mut old = self.origins_of(std::iter::empty());
@@ -41,13 +44,17 @@ impl Versions {
             let mut entries = listing.entries_of(&inodes);
             let paths: Vec<_> =
                 paths.into_iter().chain(entries.iter().map(|(entry, _)| entry.path.clone())).collect();
-            if self.layout.replace(&paths, &files, &mut entries).is_ok_and(|fits| fits) {
+            inodes.iter().for_each(|inode| self.journals.remove(*inode));
+            if self.layout.replace(&paths, &files, &mut entries).is_ok_and(|fits| fits)
+                && self.find_uncommitted(&entries, listing).is_ok()
+                && self.uncommitted.is_subset(&inodes)
+            {
                 old.iter().for_each(|(bytes, _)| self.origins.remove(bytes.clone()));
                 self.add_origins(&old, &entries, &mut changes);
                 return Ok(());
             }
         }
-        self.lay_out(listing.entries(), changes)
+        self.lay_out(listing.entries(), changes, listing)
     }
 
     /// Makes a directory with exactly these entries the next version.
@@ -55,20 +62,33 @@ impl Versions {
         &mut self,
         mut entries: Vec<Placed<FileKey>>,
         mut changes: SourceChanges,
+        files: &dyn CutFiles,
     ) -> io::Result<()> {
         let old = std::mem::take(&mut self.origins);
         self.layout.update(&mut entries)?;
+        self.journals = Journals::default();
+        self.find_uncommitted(&entries, files)?;
         self.add_origins(&old, &entries, &mut changes);
+        Ok(())
+    }
+
+    /// Adds the journals among `entries` to the known ones, and finds those of an unfinished joint commit.
+    fn find_uncommitted(&mut self, entries: &[Placed<FileKey>], files: &dyn CutFiles) -> io::Result<()> {
+        files_in(entries).for_each(|(entry, inode)| self.journals.add(entry, inode));
+        self.uncommitted = self.journals.uncommitted(files)?;
         Ok(())
     }
 
     /// Adds the origins of the index and of `entries`, which succeed the `old` ones.
     fn add_origins(&mut self, old: &Origins, entries: &[Placed<FileKey>], changes: &mut SourceChanges) {
-        let new = self.origins_of(entries.iter().filter_map(|(entry, file)| Some((entry, file.as_ref()?.key.0))));
+        let new = self.origins_of(files_in(entries));
         changes.insert(None, self.layout.take_changes());
         self.unsaved.extend(compare(old, &new, changes));
         self.origins.extend(new);
-        self.size = self.origins.last_range_value().map_or(0, |(bytes, _)| bytes.end.next_multiple_of(PAGE));
+        let end = self.origins.last_range_value().map_or(0, |(bytes, _)| bytes.end.next_multiple_of(PAGE));
+        // The last page may hold only a byte that is left out.
+        let runs = self.uncommitted.iter().flat_map(|journal| self.layout.runs((*journal, 0)));
+        self.size = runs.map(|run| (run.at + run.count) * PAGE).fold(end, u64::max);
     }
 
     /// Returns the origins of the index and of these files.
@@ -80,9 +100,17 @@ impl Versions {
             let origin =
                 |run: &Run| Origin { file: Some(file), shift: (run.page * PAGE).wrapping_sub(run.at * PAGE) };
             origins.extend(runs.iter().map(|run| (run.place(size), origin(run))));
+            if let Some(last) = runs.last().filter(|_| self.uncommitted.contains(&file)) {
+                let end = last.place(size).end;
+                origins.remove(end - 1..end);
+            }
         }
         origins
     }
+}
+
+fn files_in(entries: &[Placed<FileKey>]) -> impl Iterator<Item = (&Entry, Inode)> {
+    entries.iter().filter_map(|(entry, file)| Some((entry, file.as_ref()?.key.0)))
 }
 
 /// Returns the entries of the directory in a mirror.
