@@ -204,8 +204,7 @@ impl Mirror {
             return Err(Dropped::Stopped);
         }
         if self.entries.len() >= ENTRIES_MAX {
-            let message = format!("{} has more than {ENTRIES_MAX} entries", self.source.path.display());
-            return Err(Dropped::Unread(FileFault::other(message).into()));
+            return Err(Dropped::Unread(self.source.too_many_entries()));
         }
         let entry =
             |stat, body| MirrorEntry { path: found.path.to_vec(), stat, is_followed: found.is_followed(), body };

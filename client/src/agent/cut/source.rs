@@ -3,12 +3,14 @@
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use cairn_store::segment::Kind;
+use cairn_store::segment::{Kind, SIZE_MAX};
 
 use crate::files::folder_of;
 use crate::files::sqlite::sidecars;
 use crate::files::tree::walk::{followed, walk_names};
-use crate::files::tree::{Found, Selection, Unread, walk_selected};
+use crate::files::tree::{Found, Selection, Unread, size_above, walk_selected};
+use crate::protocol::fault::{Fault, FileFault};
+use crate::protocol::limits::check_size;
 
 /// Maximum number of entries in a state.
 pub(super) const ENTRIES_MAX: usize = 1_000_000;
@@ -25,6 +27,35 @@ pub struct Source {
 }
 
 impl Source {
+    /// Checks that the state is not too large for a version. Reads no file.
+    pub fn check_size(&self) -> Result<(), Fault> {
+        let size = match self.kind {
+            Kind::Tree => size_above(&self.path, &self.selection, SIZE_MAX),
+            Kind::File => self.path.symlink_metadata().ok().map(|file| file.len()),
+        };
+        Ok(check_size(self.path.display(), size.unwrap_or(0))?)
+    }
+
+    /// Checks that the state has neither too many levels nor too many followed links. Reads no file.
+    pub fn check_levels(&self) -> Result<(), Fault> {
+        self.walk(&mut |_| ControlFlow::Continue(())).map_err(|unread| unread.into_fault(self.folder()))
+    }
+
+    /// Works like [`Source::check_levels`], and also checks that a cut can have all entries.
+    pub fn check_entries(&self) -> Result<(), Fault> {
+        let mut count = 1;
+        let walked = self.walk(&mut |_| {
+            count += 1;
+            if count > ENTRIES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        walked.map_err(|unread| unread.into_fault(self.folder()))?;
+        if count > ENTRIES_MAX { Err(self.too_many_entries()) } else { Ok(()) }
+    }
+
+    pub(super) fn too_many_entries(&self) -> Fault {
+        FileFault::other(format!("{} has more than {ENTRIES_MAX} entries", self.path.display())).into()
+    }
+
     /// Returns the directory to which the paths of entries are relative.
     pub(super) fn folder(&self) -> &Path {
         if self.kind == Kind::Tree { &self.path } else { folder_of(&self.path) }

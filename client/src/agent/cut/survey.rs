@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsStr;
-use std::io::Read;
+use std::io::{Read, Seek, SeekFrom};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use super::stamp::{FileStamp, Inode};
 use super::times::Times;
 use crate::agent::machine::{self, Open};
 use crate::files::sqlite::{Databases, INDEX, is_database};
+use crate::files::tree::extent::{self, Extent};
 
 /// The regular files of a state at one time.
 #[derive(Clone, Debug, Default)]
@@ -103,6 +104,11 @@ impl Survey {
         }
     }
 
+    /// Returns whether some entries could not be examined.
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
     /// Returns whether there is an SQLite database.
     pub fn has_database(&self) -> bool {
         self.files.values().any(|file| file.is_sqlite)
@@ -139,7 +145,13 @@ impl Survey {
         let hash = |path: &Path| {
             let file = open_regular(&path.canonicalize().ok()?).ok()?;
             let size = file.metadata().ok()?.len();
-            Some(blake3::Hasher::new().update_reader(file.take(size)).ok()?.finalize())
+            // Holes may be far larger than any version.
+            let mut hasher = blake3::Hasher::new();
+            for Extent { offset, length } in extent::of(&file, size).ok()? {
+                (&file).seek(SeekFrom::Start(offset)).ok()?;
+                hasher.update(&offset.to_le_bytes()).update_reader((&file).take(length)).ok()?;
+            }
+            Some(hasher.finalize())
         };
         let paths = paths.map(|path| source.folder().join(OsStr::from_bytes(path)));
         paths.map(|path| (path.clone(), hash(&path))).collect()

@@ -11,6 +11,7 @@ use crate::agent::cut::stamp::Inode;
 use crate::agent::cut::tracker::{Listing, Revision};
 use crate::files::tree::image::{Entry, FileData, Index, PAGE, Placed, Run};
 use crate::files::tree::shown;
+use crate::protocol::limits::check_size;
 
 /// A file's inode, and the number of earlier entries that have followed a link to it.
 pub(in crate::agent::cut) type FileKey = (Inode, u32);
@@ -50,8 +51,7 @@ impl Versions {
                 && self.uncommitted.is_subset(&inodes)
             {
                 old.iter().for_each(|(bytes, _)| self.origins.remove(bytes.clone()));
-                self.add_origins(&old, &entries, &mut changes);
-                return Ok(());
+return self.add_origins(&old, &entries, &mut changes);
             }
         }
         self.lay_out(listing.entries(), changes, listing)
@@ -68,8 +68,7 @@ impl Versions {
         self.layout.update(&mut entries)?;
         self.journals = Journals::default();
         self.find_uncommitted(&entries, files)?;
-        self.add_origins(&old, &entries, &mut changes);
-        Ok(())
+        self.add_origins(&old, &entries, &mut changes)
     }
 
     /// Adds the journals among `entries` to the known ones, and finds those of an unfinished joint commit.
@@ -79,8 +78,8 @@ impl Versions {
         Ok(())
     }
 
-    /// Adds the origins of the index and of `entries`, which succeed the `old` ones.
-    fn add_origins(&mut self, old: &Origins, entries: &[Placed<FileKey>], changes: &mut SourceChanges) {
+    /// Adds the origins of the index and of `entries`, which succeed the `old` ones. Fails if the version is too large.
+    fn add_origins(&mut self, old: &Origins, entries: &[Placed<FileKey>], changes: &mut SourceChanges) -> io::Result<()> {
         let new = self.origins_of(files_in(entries));
         changes.insert(None, self.layout.take_changes());
         self.unsaved.extend(compare(old, &new, changes));
@@ -89,6 +88,7 @@ impl Versions {
         // The last page may hold only a byte that is left out.
         let runs = self.uncommitted.iter().flat_map(|journal| self.layout.runs((*journal, 0)));
         self.size = runs.map(|run| (run.at + run.count) * PAGE).fold(end, u64::max);
+check_size("the directory", self.size).map_err(io::Error::other)
     }
 
     /// Returns the origins of the index and of these files.

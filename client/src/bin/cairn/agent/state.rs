@@ -236,6 +236,7 @@ impl StatePath {
     }
 
     fn read_digest(&self) -> Option<Digest> {
+        self.source()?.check_size().ok()?;
         let mut hasher = blake3::Hasher::new();
         match self.kind()? {
             Kind::File => drop(hasher.update_reader(open_regular(&self.path).ok()?).ok()?),

@@ -62,8 +62,12 @@ impl Stager {
         let there = fs::symlink_metadata(path).map_err(|error| FileFault::new("read", path, &error))?;
         let kind = if there.is_dir() { Kind::Tree } else { Kind::File };
         let source = Source { path: path.into(), kind, selection: self.selection.clone() };
+        source.check_size()?;
         let survey = || Survey::of(&source, &Handles::of(&[]));
         let before = survey();
+        if before.is_partial() {
+            source.check_levels()?;
+        }
         let hashes = before.hash_mapped(&source);
         let staged = if there.is_dir() { self.folder(path) } else { self.file(path) }?;
         let after = survey();

@@ -111,6 +111,11 @@ impl Cutter {
     pub(crate) fn cut(&mut self, request: &CutRequest<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
         let CutRequest { setup, is_cancelled, .. } = *request;
         let source = setup.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
+        source.check_size()?;
+        if self.last.is_none() {
+            // After a cut, a scan reads only the changes before it meets these limits itself.
+            source.check_entries()?;
+        }
         let spool = setup.spool.get();
         if self
             .no_room

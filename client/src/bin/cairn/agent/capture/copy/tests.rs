@@ -111,3 +111,11 @@ async fn unreadable_state_is_an_error() {
     assert!(world.stage().await.unwrap_err().to_string().contains("cannot read"));
     assert_eq!(world.spooled(), 0);
 }
+
+#[tokio::test]
+async fn file_that_is_too_large_for_a_version_is_not_staged() {
+    let world = World::new();
+    File::create(world.state()).unwrap().set_len(cairn_store::segment::SIZE_MAX + 1).unwrap();
+    let refusal = world.stage().await.unwrap_err().to_string();
+    assert!(refusal.contains("a version can have at most"), "{refusal}");
+}
