@@ -66,7 +66,7 @@ use rustix::fs::{Advice, fadvise};
 
 pub use aligned::AlignedBuffer;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
-pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN};
+pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN, looks_sparse, search_holes};
 pub use journal::JournalPart;
 pub use layout::{Disk, FORMER, SPOOL_MARK};
 pub use patch_file::{PATCH_FILE_KIND, patch_file_header, read_patch_file};

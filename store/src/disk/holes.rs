@@ -3,21 +3,19 @@
 //! Holes never change the content or the digest of a version. A writer leaves out only bytes that it has seen to be
 //! zeros, so a wrong list can waste space but cannot change data.
 
+mod search;
+
 use std::cmp::Reverse;
 use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
+pub use search::{looks_sparse, search_holes};
 
 /// Maximum number of holes in a list, which must fit into one frame. A file with more keeps its largest ones.
 pub const HOLES_MAX: usize = 50_000;
-/// Minimum size of a file that is searched for holes, in bytes. On OpenZFS, the search can wait for a write-back.
+/// Minimum size of a file that is searched for holes, in bytes.
 pub const SPARSE_BYTES_MIN: u64 = 128 << 10;
-/// The unit in which `stat` counts blocks, in bytes. It is independent of the file system's block size.
-const STAT_BLOCK_BYTES: u64 = 512;
 /// Maximum number of holes that one search visits.
 const SEARCHED_MAX: usize = 1 << 20;
 /// Length and alignment of the zeros that become a hole if the original holes are unknown, in bytes.
@@ -59,12 +57,11 @@ impl Holes {
     /// Returns the holes in the first `size` bytes of `file`, and moves its offset. A file whose space is all
     /// allocated has none, and neither has one on a file system that cannot report them.
     pub fn of(file: &File, size: u64) -> Self {
-        let lacks_blocks = || file.metadata().is_ok_and(|stat| stat.blocks().saturating_mul(STAT_BLOCK_BYTES) < size);
-        if size < SPARSE_BYTES_MIN || !lacks_blocks() {
+        if size < SPARSE_BYTES_MIN || !looks_sparse(file, size) {
             return Self::default();
         }
         // The list can be invalid only if the file changed during the search.
-        Self::checked(size, largest(search(file, size))).unwrap_or_default()
+        Self::checked(size, largest(search_holes(file, size).take(SEARCHED_MAX).collect())).unwrap_or_default()
     }
 
     /// Joins ascending ranges that may be adjacent, and keeps the largest.
@@ -127,25 +124,6 @@ impl Holes {
     fn ending_after(&self, at: u64) -> &[Range<u64>] {
         self.0.get(self.0.partition_point(|hole| hole.end <= at)..).unwrap_or_default()
     }
-}
-
-/// Lists the holes from the start of the file. After an error, the rest of the file counts as data.
-fn search(file: &File, size: u64) -> Vec<Range<u64>> {
-    let (mut found, mut at) = (Vec::new(), 0);
-    while found.len() < SEARCHED_MAX {
-        let Ok(start) = seek(file, SeekFrom::Hole(at)) else { break };
-        at = match seek(file, SeekFrom::Data(start)) {
-            Ok(data) => data.min(size),
-            // No data follows.
-            Err(Errno::NXIO) => size,
-            Err(_) => break,
-        };
-        if at <= start {
-            break;
-        }
-        found.push(start..at);
-    }
-    found
 }
 
 /// Returns the [`HOLES_MAX`] largest holes, in ascending order.

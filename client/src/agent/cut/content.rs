@@ -101,7 +101,7 @@ impl Content {
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         self.stamp = None;
-        let extents = extent::of(file, stamp.size).map_err(Unread::Source)?;
+        let extents = extent::of(file, stamp.size);
         if let Some(written) = &mut written {
             // The end of the file, or a hole, may have moved.
             let (old, new): (RangeSet<u64>, RangeSet<u64>) =

@@ -147,7 +147,7 @@ impl Survey {
             let size = file.metadata().ok()?.len();
             // Holes may be far larger than any version.
             let mut hasher = blake3::Hasher::new();
-            for Extent { offset, length } in extent::of(&file, size).ok()? {
+            for Extent { offset, length } in extent::of(&file, size) {
                 (&file).seek(SeekFrom::Start(offset)).ok()?;
                 hasher.update(&offset.to_le_bytes()).update_reader((&file).take(length)).ok()?;
             }

@@ -129,7 +129,7 @@ fn has_grown(found: &Found<'_>, was: EntryStamp, packed: Content, buffer: &mut [
     }
     let file = found.open()?;
     let whole = vec![Extent { offset: 0, length: was.size }];
-    let mut data = Data::new(&file, if packed.is_sparse { extent::find(&file, was.size)? } else { whole });
+    let mut data = Data::new(&file, if packed.is_sparse { extent::find(&file, was.size) } else { whole });
     while !data.next(buffer)?.is_empty() {}
     // Check the size last: a write updates the time before the size.
     Ok(data.hash() == packed.hash && EntryStamp::of(&fstat(&file)?).size > was.size)

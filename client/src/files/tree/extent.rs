@@ -3,10 +3,9 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
+use cairn_store::disk::{looks_sparse, search_holes};
 
 use super::{BLOCK_BYTES, EXTENTS_MAX, padding};
 
@@ -22,10 +21,9 @@ pub(crate) struct Extent {
     pub(crate) length: u64,
 }
 
-/// Works like [`find`], but returns one extent without a search if the file takes as much space as its size.
-pub(crate) fn of(file: &File, size: u64) -> io::Result<Vec<Extent>> {
-    let is_small = file.metadata()?.blocks().saturating_mul(SPACE_BYTES) < size;
-    if is_small { find(file, size) } else { Ok(vec![Extent { offset: 0, length: size }]) }
+/// Works like [`find`], but returns one extent without a search unless the file looks sparse.
+pub(crate) fn of(file: &File, size: u64) -> Vec<Extent> {
+    if looks_sparse(file, size) { find(file, size) } else { vec![Extent { offset: 0, length: size }] }
 }
 
 /// Returns whether a file is sparse. One without holes is stored as a plain file, however few blocks it occupies.
@@ -34,28 +32,15 @@ pub(super) fn has_holes(extents: &[Extent], size: u64) -> bool {
 }
 
 /// Returns the extents of the first `size` bytes of a file. The last extent ends at `size`, and may be empty.
-pub(super) fn find(file: &File, size: u64) -> io::Result<Vec<Extent>> {
+pub(super) fn find(file: &File, size: u64) -> Vec<Extent> {
     let (mut found, mut at) = (Vec::new(), 0);
-    while at < size && found.len() + 1 < EXTENTS_MAX {
-        let offset = match seek(file, SeekFrom::Data(at)) {
-            Err(Errno::NXIO) => break,
-            offset => offset?.min(size),
-        };
-        if offset == size {
-            // The data was appended after the size was taken.
-            break;
-        }
-        at = seek(file, SeekFrom::Hole(offset))?.min(size);
-        found.push(Extent { offset, length: at - offset });
+    // Further holes are stored as zeros.
+    for hole in search_holes(file, size).take(EXTENTS_MAX - 1) {
+        found.extend((at < hole.start).then(|| Extent { offset: at, length: hole.start - at }));
+        at = hole.end;
     }
-    let rest = match found.len() + 1 < EXTENTS_MAX {
-        true if at == size && !found.is_empty() => return Ok(found),
-        true => Extent { offset: size, length: 0 },
-        // Too many extents: store the remaining holes as zeros.
-        false => Extent { offset: at, length: size - at },
-    };
-    found.push(rest);
-    Ok(found)
+    found.push(Extent { offset: at, length: size - at });
+    found
 }
 
 /// A reader of the data in a file's extents, which also hashes it.

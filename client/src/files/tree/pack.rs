@@ -193,7 +193,7 @@ impl Packer<'_, '_, '_> {
     /// Writes the header and the first `size` bytes of a file.
     fn bytes(&mut self, file: &File, size: u64, head: Head<'_>) -> Result<Content, Fault> {
         let (path, failed) = (head.path, self.root.failed(head.path));
-        let extents = extent::of(file, size).map_err(&failed)?;
+        let extents = extent::of(file, size);
         let is_sparse = extent::has_holes(&extents, size);
         self.write(path, |stream| stream.begin_file(head, size, &extents))?;
         let (mut data, mut buffer) = (Data::new(file, extents), std::mem::take(&mut self.buffer));

@@ -51,7 +51,7 @@ impl Versions {
                 && self.uncommitted.is_subset(&inodes)
             {
                 old.iter().for_each(|(bytes, _)| self.origins.remove(bytes.clone()));
-return self.add_origins(&old, &entries, &mut changes);
+                return self.add_origins(&old, &entries, &mut changes);
             }
         }
         self.lay_out(listing.entries(), changes, listing)
@@ -79,7 +79,12 @@ return self.add_origins(&old, &entries, &mut changes);
     }
 
     /// Adds the origins of the index and of `entries`, which succeed the `old` ones. Fails if the version is too large.
-    fn add_origins(&mut self, old: &Origins, entries: &[Placed<FileKey>], changes: &mut SourceChanges) -> io::Result<()> {
+    fn add_origins(
+        &mut self,
+        old: &Origins,
+        entries: &[Placed<FileKey>],
+        changes: &mut SourceChanges,
+    ) -> io::Result<()> {
         let new = self.origins_of(files_in(entries));
         changes.insert(None, self.layout.take_changes());
         self.unsaved.extend(compare(old, &new, changes));
@@ -88,7 +93,7 @@ return self.add_origins(&old, &entries, &mut changes);
         // The last page may hold only a byte that is left out.
         let runs = self.uncommitted.iter().flat_map(|journal| self.layout.runs((*journal, 0)));
         self.size = runs.map(|run| (run.at + run.count) * PAGE).fold(end, u64::max);
-check_size("the directory", self.size).map_err(io::Error::other)
+        check_size("the directory", self.size).map_err(io::Error::other)
     }
 
     /// Returns the origins of the index and of these files.

@@ -46,7 +46,7 @@ impl Node {
         let size = node.stamp.size;
         Ok(match found.kind() {
             FileType::Directory => node,
-            _ => Self { body: Body::File { size, runs: Vec::new() }, extents: extent::of(&file, size)?, ..node },
+            _ => Self { body: Body::File { size, runs: Vec::new() }, extents: extent::of(&file, size), ..node },
         })
     }
 
