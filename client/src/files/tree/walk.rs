@@ -54,7 +54,7 @@ impl Found<'_> {
     }
 
     /// Opens a file or directory for reading. If it has been replaced, neither follows a new link nor blocks.
-    pub(crate) fn open(&self) -> io::Result<File> {
+    pub fn open(&self) -> io::Result<File> {
         let mut flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         flags.set(OFlags::NOFOLLOW, !self.is_followed);
         flags.set(OFlags::DIRECTORY, self.kind() == FileType::Directory);

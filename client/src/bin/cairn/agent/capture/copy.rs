@@ -7,6 +7,7 @@
 //!
 //! The copy fails if any other file changes meanwhile.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+use super::sqlite::attached::lock_together;
 use super::staged::{Content, Staged};
 
 /// Copies the state at `path` into the spool. Dropping the future removes the copy and kills any helper process.
@@ -69,7 +71,7 @@ impl Stager {
             source.check_levels()?;
         }
         let hashes = before.hash_mapped(&source);
-        let staged = if there.is_dir() { self.folder(path) } else { self.file(path) }?;
+        let staged = if there.is_dir() { self.folder(path, before.has_database()) } else { self.file(path) }?;
         let after = survey();
         let is_open = !may_be_open && [&before, &after].iter().any(|survey| survey.writer() == Writer::Open);
         // Packing accepts a file that grew, but the files after it may then refer to bytes that were left out. A single
@@ -94,10 +96,16 @@ impl Stager {
         Ok(Staged::whole(Content::Spooled(spooled), source.size(), Kind::File, attributes, warnings))
     }
 
-    fn folder(&self, path: &Path) -> Result<Staged, Fault> {
+    fn folder(&self, path: &Path, has_database: bool) -> Result<Staged, Fault> {
+        let locked = if has_database { lock_together(path, &self.selection)? } else { Vec::new() };
+        // These snapshots come first, because commits wait for them.
+        let taken =
+            locked.into_iter().map(|(path, file)| self.snapshot(&path, &file).map(|snapshot| (path, snapshot)));
+        let mut taken = taken.collect::<Result<HashMap<_, _>, _>>()?;
         let target = self.spool.writer()?;
         let mut snapshot = |path: &Path, file: &File| {
-            let Some(snapshot) = self.snapshot(path, file)? else { return Ok(None) };
+            let snapshot = taken.remove(path).map_or_else(|| self.snapshot(path, file), Ok)?;
+            let Some(snapshot) = snapshot else { return Ok(None) };
             // The snapshot's file is unlinked when this closure returns; the open descriptor keeps it readable.
             let opened = snapshot.file().try_clone();
             Ok(Some(opened.map_err(|error| FileFault::new("read", snapshot.path(), &error))?))

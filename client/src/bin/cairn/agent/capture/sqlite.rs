@@ -12,9 +12,10 @@
 //! The helper is a separate process because a process that closes any descriptor of a file loses all its POSIX locks
 //! on that file, and the agent also opens the state's files.
 //!
-//! - `locks`: the locks of a reader.
+//! - `locks`: the locks of a reader. `attached`: takes them for several databases together.
 //! - `copy`: copies the files, and detects changes by an application that ignores these locks.
 
+pub(super) mod attached;
 mod copy;
 mod locks;
 
@@ -80,13 +81,7 @@ pub(crate) async fn snapshot(database: &Path, opened: &File, target: &Path) -> R
             Ok(SnapshotResult::Done) => return Ok(true),
             Ok(SnapshotResult::NoDatabase) => return Ok(false),
             Ok(SnapshotResult::Changed) => continue,
-            Ok(SnapshotResult::Locked) => {
-                let time = humantime::format_duration(LOCKED_MAX);
-                FileFault::other(format!("{shown} stayed locked for {time}: no snapshot could be taken")).hint(
-                    "keep write transactions short; if the application sets `PRAGMA locking_mode=EXCLUSIVE`, use \
-                     --snapshot with a command that writes the snapshot",
-                )
-            }
+            Ok(SnapshotResult::Locked) => stayed_locked(database),
             Ok(SnapshotResult::Failed(why)) => FileFault::other(format!("cannot take a snapshot of {shown}: {why}")),
             Err(error) => FileFault::new("take a snapshot of", database, &error),
         };
@@ -95,6 +90,15 @@ pub(crate) async fn snapshot(database: &Path, opened: &File, target: &Path) -> R
     let message = format!("{shown} changed during each of {TRIES} snapshots");
     let hint = "start the application with `cairn run`, or use --snapshot with a command that writes the snapshot";
     Err(FileFault::other(message).hint(hint).into())
+}
+
+fn stayed_locked(database: &Path) -> FileFault {
+    let shown = database.display();
+    let time = humantime::format_duration(LOCKED_MAX);
+    FileFault::other(format!("{shown} stayed locked for {time}: no snapshot could be taken")).hint(
+        "keep write transactions short; if the application sets `PRAGMA locking_mode=EXCLUSIVE`, use \
+                     --snapshot with a command that writes the snapshot",
+    )
 }
 
 async fn ask(database: &Path, opened: &File, target: &Path) -> io::Result<SnapshotResult> {
@@ -128,7 +132,7 @@ fn take(args: &DatabaseArgs) -> io::Result<SnapshotResult> {
     exit_with_agent(args.parent)?;
     let target = open_target(&args.target)?;
     let Some((_folder, source, database)) = reopen(&args.source)? else { return Ok(SnapshotResult::Changed) };
-    if !until(|| locks::lock_database(&database)) {
+    if !until(LOCKED_MAX, || locks::lock_database(&database)) {
         return Ok(SnapshotResult::Locked);
     }
     if has_false_header(&database) {
@@ -141,7 +145,7 @@ fn take(args: &DatabaseArgs) -> io::Result<SnapshotResult> {
     let spool = args.target.parent().unwrap_or(Path::new("."));
     for _ in 0..COPIES_MAX {
         let index = locks::open_index(&source);
-        if !until(|| index.as_ref().is_none_or(locks::lock_log)) {
+        if !until(LOCKED_MAX, || index.as_ref().is_none_or(locks::lock_log)) {
             return Ok(SnapshotResult::Locked);
         }
         if let Some(copies) = copy::copy(&source, &database, &target, spool)? {
@@ -172,12 +176,12 @@ fn open_target(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
 }
 
-/// Repeats `attempt` until it returns true. Returns false after [`LOCKED_MAX`].
-fn until(mut attempt: impl FnMut() -> bool) -> bool {
+/// Repeats `attempt` until it returns true. Returns false after `limit`.
+fn until(limit: Duration, mut attempt: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
     let mut backoff = LOCKED_BACKOFF;
     while !attempt() {
-        if start.elapsed() >= LOCKED_MAX {
+        if start.elapsed() >= limit {
             return false;
         }
         sleep(backoff.next_delay());

@@ -1,4 +1,4 @@
-//! The POSIX locks of an SQLite reader. Each lasts until its file is closed.
+//! The locks of an SQLite reader. Each lasts until its file is closed.
 //!
 //! The locks only keep the application from changing the files. The copy detects such changes in any case, so a file
 //! system without locks is read without them.
@@ -8,7 +8,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
-use cairn_client::files::sqlite::{PENDING_BYTE, RESERVED_BYTE, SHARED_BYTES, is_locked, sidecars};
+use cairn_client::files::sqlite::{RESERVED_BYTE, SHARED_BYTES, is_locked, sidecars};
 use cairn_store::disk::open_regular;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -20,11 +20,20 @@ const CHECKPOINT_BYTE: u32 = 123;
 const RESTART_BYTE: u32 = 127;
 
 /// Takes the shared lock of a database. It blocks commits with a rollback journal, and the removal of a log. Returns
-/// false if a writer holds the exclusive lock or is waiting for it.
+/// false if a writer holds the exclusive lock. A writer that waits for it is passed, because it may wait for the agent.
 pub(super) fn lock_database(database: &File) -> bool {
-    let is_held = set(database, byte(PENDING_BYTE), libc::F_RDLCK) && set(database, SHARED_BYTES, libc::F_RDLCK);
-    set(database, byte(PENDING_BYTE), libc::F_UNLCK);
-    is_held
+    set(database, SHARED_BYTES, libc::F_RDLCK)
+}
+
+/// Works like [`lock_database`] within the agent: the lock survives the closing of the file's other descriptors.
+pub(super) fn hold_database(database: &File) -> bool {
+    is_granted(fcntl(database, FcntlArg::F_OFD_SETLK(&request(SHARED_BYTES, libc::F_RDLCK))))
+}
+
+/// Releases the lock of [`hold_database`].
+pub(super) fn release_database(database: &File) {
+    // If this fails, the lock ends with the descriptor.
+    let _ = fcntl(database, FcntlArg::F_OFD_SETLK(&request(SHARED_BYTES, libc::F_UNLCK)));
 }
 
 /// Opens the index of a database's log, if it exists and is readable.
@@ -53,14 +62,21 @@ fn byte(offset: u32) -> Range<u32> {
     offset..offset + 1
 }
 
-/// Sets or releases a lock without waiting. Returns false only if another process holds a conflicting lock.
+/// Sets a lock without waiting. Returns false only if another process holds a conflicting lock.
 fn set(file: &File, bytes: Range<u32>, kind: c_int) -> bool {
-    let lock = libc::flock {
+    is_granted(fcntl(file, FcntlArg::F_SETLK(&request(bytes, kind))))
+}
+
+fn is_granted(reply: nix::Result<c_int>) -> bool {
+    !matches!(reply, Err(Errno::EAGAIN | Errno::EACCES))
+}
+
+fn request(bytes: Range<u32>, kind: c_int) -> libc::flock {
+    libc::flock {
         l_type: kind as c_short,
         l_whence: libc::SEEK_SET as c_short,
         l_start: bytes.start as libc::off_t,
         l_len: bytes.len() as libc::off_t,
         l_pid: 0,
-    };
-    !matches!(fcntl(file, FcntlArg::F_SETLK(&lock)), Err(Errno::EAGAIN | Errno::EACCES))
+    }
 }

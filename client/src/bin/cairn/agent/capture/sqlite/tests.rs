@@ -45,6 +45,7 @@ fn helper_process() {
         }
         [part, path, mode, rows] if part == "write" => write(path, mode, rows.parse().unwrap()),
         [part, path, mode] if part == "reopen" => reopen(path, mode),
+        [part, one, other] if part == "join" => write_jointly(one, other),
         [part, path, mode] if part == "stall" => stall(path, mode),
         _ => return,
     }
@@ -99,6 +100,18 @@ fn reopen(path: &str, mode: &str) {
     }
 }
 
+/// Raises the same number in two databases with each transaction, and prints it.
+fn write_jointly(one: &str, other: &str) {
+    drop(open(other, "delete"));
+    let database = open(one, "delete");
+    database.execute("attach ?1 as other", [other]).unwrap();
+    for number in 1..u64::MAX {
+        let updates = ["main", "other"].map(|name| format!("update {name}.last set number = {number};")).concat();
+        database.execute_batch(&format!("begin; {updates} commit")).unwrap();
+        println!("{number}");
+    }
+}
+
 fn add(database: &Connection, rows: u64) -> u64 {
     let first: u64 = database.query_row("select number + 1 from last", [], |row| row.get(0)).unwrap();
     for number in first..first + rows {
@@ -131,6 +144,13 @@ impl Writer {
     pub(crate) fn to(database: &Path, mode: &str, rows: u64) -> Self {
         let mut command = helper_command("write");
         command.arg(database).args([mode, &rows.to_string()]);
+        Self::start(command)
+    }
+
+    /// Starts a process whose transactions span two databases.
+    pub(crate) fn joint(databases: [PathBuf; 2]) -> Self {
+        let mut command = helper_command("join");
+        command.args(databases);
         Self::start(command)
     }
 

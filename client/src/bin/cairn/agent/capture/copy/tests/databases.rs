@@ -105,3 +105,21 @@ fn cancelled_snapshot_kills_its_helper_process() {
         std::thread::yield_now();
     }
 }
+
+#[tokio::test]
+async fn snapshots_of_attached_databases_have_the_same_transactions() {
+    let (world, names) = (World::new(), ["one.db", "two.db"]);
+    fs::create_dir(world.state()).unwrap();
+    let mut writer = Writer::joint(names.map(|name| world.state().join(name)));
+    for _ in 0..4 {
+        writer.committed();
+        let (staged, restored) = (world.stage_closed().await, tempfile::tempdir().unwrap());
+        let root = OwnedFd::from(File::open(restored.path()).unwrap());
+        unpack(&mut File::open(file_of(&staged)).unwrap(), &root, restored.path()).unwrap();
+        let [one, two]: [u64; 2] = names.map(|name| {
+            let copy = rusqlite::Connection::open(restored.path().join(name)).unwrap();
+            copy.query_row("select number from last", [], |row| row.get(0)).unwrap()
+        });
+        assert_eq!(one, two);
+    }
+}
