@@ -6,6 +6,7 @@ mod failover;
 mod hooks;
 mod mount;
 mod moves;
+mod other_writers;
 mod own_node;
 mod partial_states;
 mod patches;

@@ -168,3 +168,23 @@ fn file_is_moved_by_a_copy_if_its_file_system_refuses_the_link() {
         assert!(count(&trace, "linkat", "INJECTED") == 1 && !file.exists(), "{trace}");
     }
 }
+
+#[test]
+fn write_error_ends_the_agent_and_the_next_one_loads_the_newest_version() {
+    if !can_trace() {
+        return;
+    }
+    let cluster = CLUSTER.get();
+    for capture in ["closed", "pause"] {
+        let state = cluster.scratch().join(capture);
+        fs::create_dir(&state).unwrap();
+        fs::write(state.join("good"), "1").unwrap();
+        let flags = ["--replicas", "0", "--lease", "1m", "--every", "100ms", "--capture", capture];
+        let run = |script| cluster.command("n1", agent::words(capture, &state, &flags, script));
+        let lost = state.join("lost");
+        let failing = ["-P", lost.to_str().unwrap(), "-e", "trace=fsync", "-e", "inject=fsync:error=EIO"];
+        let (first, _) = traced(&failing, &run("echo 2 > \"$CAIRN_STATE/lost\"; exec sleep 1000"));
+        first.expect(1);
+        assert_eq!(Run::of(&mut run("ls \"$CAIRN_STATE\"")).expect(0).text().trim(), "good");
+    }
+}
