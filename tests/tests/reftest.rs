@@ -13,6 +13,12 @@
 //!
 //! A seed repeats the operations, but not the instants at which the agent saves between them.
 
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "the test prints its seeds, and the steps of a failure"
+)]
+
 mod actor;
 mod disk;
 mod launcher;

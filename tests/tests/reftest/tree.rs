@@ -85,7 +85,7 @@ fn properties<'a>(root: &Path, listing: &'a Listing, path: &Path) -> Option<Prop
     let length = rustix::fs::lgetxattr(root.join(path), ATTRIBUTE, &mut value[..]).ok();
     Some(Properties {
         mode: format!("{:o}", entry.mode()),
-        size: entry.is_file().then(|| entry.len()),
+        size: entry.is_file().then_some(entry.len()),
         names: links.map(|(name, _)| name).collect(),
         target: fs::read_link(root.join(path)).ok(),
         attribute: length.map(|length| value[..length].to_vec()),
