@@ -20,6 +20,7 @@ contents:
   - { src: bin/*, dst: /usr/bin/ }
   - { src: deploy/package/cairn-setup, dst: /usr/sbin/ }
   - { src: deploy/systemd/*.service, dst: /usr/lib/systemd/system/ }
+  - { src: deploy/systemd/*.socket, dst: /usr/lib/systemd/system/ }
   - { src: deploy/systemd/cairn.preset, dst: /usr/lib/systemd/system-preset/80-cairn.preset }
   - { src: deploy/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/cairn.conf }
   - { dst: /usr/share/cairn, type: dir }

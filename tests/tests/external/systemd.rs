@@ -9,6 +9,8 @@ use cairn_tests::{Cluster, Run, bins, ports, skipped};
 use tempfile::TempDir;
 
 const UNITS: [&str; 2] = ["cairnd.service", "cairn-run@.service"];
+/// The service that mounts as root, in the host's namespace.
+const MOUNT_UNITS: [&str; 2] = ["cairn-mount.socket", "cairn-mount@.service"];
 
 /// The first systemd version whose `systemd-analyze` works without a running systemd.
 const OFFLINE_SINCE: u32 = 250;
@@ -44,12 +46,8 @@ fn program(unit: &str) -> PathBuf {
 /// Writes copies of the units that start the programs of this build.
 fn units_of_this_build() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    for unit in UNITS {
-        let line = value(unit, "ExecStart");
-        let (_, words) = line.split_once(' ').unwrap();
-        let here = format!("ExecStart={} {words}", program(unit).display());
-        let text = text(unit).replace(&format!("ExecStart={line}"), &here);
-        assert!(text.contains(&here) && !text.contains("/usr/bin/cairn"), "{unit} names a program twice");
+    for unit in UNITS.into_iter().chain(MOUNT_UNITS) {
+        let text = text(unit).replace("/usr/bin/cairn", &bins::cairn().to_string_lossy());
         fs::write(dir.path().join(unit), text).unwrap();
     }
     dir
@@ -95,7 +93,7 @@ fn systemd_analyze_verify_reports_no_problems() {
         return;
     }
     let dir = units_of_this_build();
-    for unit in UNITS {
+    for unit in UNITS.into_iter().chain(MOUNT_UNITS) {
         let mut command = analyze(["verify", "--recursive-errors=no", "--man=no"]);
         let run = Run::of(command.arg(dir.path().join(unit))).expect(0);
         // Ignore findings about this machine's own units that ours refer to.

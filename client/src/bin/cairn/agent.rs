@@ -63,6 +63,7 @@ use state::StatePath;
 
 pub(crate) use capture::sqlite::{DatabaseArgs, run as take_snapshot};
 pub(crate) use managed::{attend, order};
+pub(crate) use mount::serve as serve_mount;
 pub(crate) use process::flusher::run as flush;
 pub(crate) use process::guard::{become_ward, run as guard};
 
@@ -132,6 +133,12 @@ pub(crate) async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> 
         }
         tracing::warn!("the local node has lost its data directory: waiting for its replacement");
     }
+}
+
+/// `cairn unmount`
+pub(crate) fn unmount(state: &Path) -> Result<u8, Report> {
+    mount::clear_stale(state).map_err(Fault::from)?;
+    Ok(0)
 }
 
 /// Takes the agent's locks on this node, and runs it.

@@ -122,6 +122,15 @@ pub(crate) enum Command {
     /// Write the mapped pages of files through an agent's mount.
     #[command(hide = true)]
     Flush,
+    /// Serve one request on cairn-mount.socket.
+    #[command(hide = true)]
+    MountService,
+    /// Remove the mount that a killed agent has left.
+    #[command(hide = true)]
+    Unmount {
+        /// The agent's --state.
+        state: PathBuf,
+    },
     /// Run the failover agent under a cluster manager, which decides when it owns the name.
     #[command(hide = true)]
     Attend(Box<AttendArgs>),

@@ -60,6 +60,10 @@ fn main() -> ExitCode {
         Command::Guard(guard) => return agent::guard(guard),
         Command::Ward(ward) => return agent::become_ward(ward),
         Command::Flush => return agent::flush(),
+        Command::MountService => {
+            log();
+            return agent::serve_mount();
+        }
         Command::Database(database) => return agent::take_snapshot(&database),
         Command::Serve { detach, .. } => {
             log();
@@ -185,8 +189,9 @@ async fn dispatch(
         Command::Attend(args) => agent::attend(&globals, *args).await,
         Command::Order(args) => agent::order(&globals, args, output).await,
         Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
+        Command::Unmount { state } => agent::unmount(&state),
         // Handled in `main`.
-        Command::Guard(_) | Command::Ward(_) | Command::Flush => Ok(0),
+        Command::Guard(_) | Command::Ward(_) | Command::Flush | Command::MountService => Ok(0),
         Command::Database(_) | Command::Serve { .. } => Ok(0),
         Command::Node { command: NodeCommand::Ls(args) } => nodes::ls(&client, args, output).await,
         Command::Node { command: NodeCommand::Show(args) } => nodes::show(&client, args, output).await,

@@ -11,6 +11,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `attach`, `mountinfo` | mount, find, abort and unmount |
+//! | `service`, `messages` | do that in the host's namespace, for an agent in a sandbox |
 //! | `requests`, `replies` | translate between FUSE and `passthrough` |
 //! | `gate` | admits requests until the mount is closed |
 //! | `passthrough` | records and performs the changes |
@@ -32,12 +33,14 @@ mod fsyncs;
 mod gate;
 mod inodes;
 mod listings;
+mod messages;
 mod mountinfo;
 mod nodes;
 mod passthrough;
 mod reads;
 mod replies;
 mod requests;
+mod service;
 
 use std::fs::File;
 use std::io;
@@ -62,6 +65,7 @@ use self::gate::Gate;
 use self::inodes::Inodes;
 use self::passthrough::Passthrough;
 use self::requests::Requests;
+pub(crate) use self::service::run as serve;
 
 /// Number of serving threads. Two remain for other requests while the disk is slow to sync. `fuser` allocates a
 /// buffer of 16 MiB for each.

@@ -1,12 +1,12 @@
-//! Mounting and unmounting: by system call where that is permitted, and otherwise through `fusermount3`.
+//! Mounting and unmounting: through the [service](super::service) if this machine has it, by system call where that
+//! is permitted, and otherwise through `fusermount3`.
 //!
 //! The crate `fuser` can mount too, but it cannot abort a connection, remove the mount of a dead process, or say
 //! which privilege is missing.
 
 use std::fs::{self, File};
-use std::io::{self, IoSliceMut, Read, Write};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,35 +18,77 @@ use cairn_client::protocol::fault::{Cause, FileFault};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use rustix::process::{getegid, geteuid};
+use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::descriptors::proc_path;
+use super::messages::{self, Connection, Request};
 use super::mountinfo::{self, Entry};
 use super::{caller, wait_until};
 
 const DEVICE: &str = "/dev/fuse";
 const HELPER: &str = "fusermount3";
+/// Mount options with which the files' modes decide about access.
+const FOR_ALL_USERS: &str = "default_permissions,allow_other";
+const FOR_ONE_USER: &str = "default_permissions";
 /// Longest run of the helper.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without a reply after which a mount counts as hung. A dead mount fails immediately.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const SANDBOX_HINT: &str = "start a container with `--device /dev/fuse --cap-add SYS_ADMIN`, or give a systemd \
-                            service the drop-in `mount.conf`";
+                            service `Wants=cairn-mount.socket` and the group cairn";
 
-/// A mount of this process.
+/// One of Cairn's mounts.
 #[derive(Clone)]
 pub(super) struct Attachment {
     /// Random name in the table of mounts. Paths can be renamed, and the kernel reuses its own numbers.
-    source: String,
+    pub(super) source: String,
+}
+
+/// The user who serves a mount.
+#[derive(Clone, Copy)]
+pub(super) struct Server {
+    pub(super) uid: Uid,
+    pub(super) gid: Gid,
 }
 
 impl Attachment {
     /// Mounts over `below`, which was opened at `path`. Returns the device on which the requests arrive.
     pub(super) fn new(path: &Path, below: &File) -> Result<(Self, OwnedFd), FileFault> {
         refuse_covered(path)?;
-        let device = File::options().read(true).write(true).open(DEVICE).map_err(|error| {
+        let Some(service) = service() else { return Self::mount_here(path, below) };
+        Self::mount_by_service(service, below).or_else(|error| {
+            let reason = format!("cairn-mount.socket has failed: {}", Cause(&error));
+            let hint = "give the directory to the agent's user, keep it at the same path as on the host, and run \
+                        `modprobe fuse`";
+            let mounted = Self::mount_here(path, below).map_err(|_| refusal(path, &reason).hint(hint))?;
+            tracing::warn!("other processes may not see the mount at {}, because {reason}", path.display());
+            Ok(mounted)
+        })
+    }
+
+    /// Chooses the name of a new mount.
+    pub(super) fn unique() -> io::Result<Self> {
+        let mut random = [0; 8];
+        getrandom(&mut random, GetRandomFlags::empty())?;
+        Ok(Self { source: format!("cairn-{:016x}", u64::from_ne_bytes(random)) })
+    }
+
+    fn mount_by_service(service: Connection, below: &File) -> io::Result<(Self, OwnedFd)> {
+        let point = fs::read_link(proc_path(below))?;
+        let (source, device) = service.call(&Request::Mount, Some(below.as_fd()))?;
+        let attachment = Self { source };
+        let has_arrived = mountinfo::at(&point).is_some_and(|(top, _)| top.source == attachment.source);
+        let Some(device) = device.filter(|_| has_arrived) else {
+            attachment.remove_by_service();
+            return Err(io::Error::other("the host's mounts do not propagate to the agent"));
+        };
+        Ok((attachment, device))
+    }
+
+    /// Mounts in this process's namespace.
+    fn mount_here(path: &Path, below: &File) -> Result<(Self, OwnedFd), FileFault> {
+        let device = open_device().map_err(|error| {
             let remedy = match error.raw_os_error() {
                 Some(libc::EACCES | libc::EPERM) => "give this user read and write access to /dev/fuse",
                 _ => "install the package fuse3 and run `modprobe fuse`",
@@ -55,49 +97,48 @@ impl Attachment {
                 .hint(format!("{remedy}; {SANDBOX_HINT}"))
         })?;
         let fault = |error: io::Error| FileFault::new("mount", path, &error);
-        let mut random = [0; 8];
-        getrandom(&mut random, GetRandomFlags::empty()).map_err(|error| fault(error.into()))?;
-        let attachment = Self { source: format!("cairn-{:016x}", u64::from_ne_bytes(random)) };
+        let attachment = Self::unique().map_err(fault)?;
         let flags = restrictions(below).map_err(fault)?;
-        let device = match attachment.mount_directly(below, &device, flags) {
+        let device = match attachment.mount_directly(below, &device, flags, Server { uid: geteuid(), gid: getegid() })
+        {
             Ok(()) => device.into(),
-            Err(Errno::EPERM | Errno::EACCES) => {
-                attachment.mount_with_helper(below, flags).map_err(|error| explain(path, &error))?
-            }
+            // The helper admits other users only with `user_allow_other` in /etc/fuse.conf.
+            Err(Errno::EPERM | Errno::EACCES) => attachment
+                .mount_with_helper(below, flags, FOR_ALL_USERS)
+                .or_else(|_| attachment.mount_with_helper(below, flags, FOR_ONE_USER))
+                .map_err(|error| explain(path, &error))?,
             Err(error) => return Err(fault(error.into())),
         };
         Ok((attachment, device))
     }
 
-    fn mount_directly(&self, below: &File, device: &File, flags: MsFlags) -> nix::Result<()> {
+    pub(super) fn mount_directly(
+        &self,
+        below: &File,
+        device: &File,
+        flags: MsFlags,
+        server: Server,
+    ) -> nix::Result<()> {
         let options = format!(
-            "fd={},rootmode=40000,user_id={},group_id={},{}",
+            "fd={},rootmode=40000,user_id={},group_id={},{FOR_ALL_USERS}",
             device.as_raw_fd(),
-            geteuid().as_raw(),
-            getegid().as_raw(),
-            access_options()
+            server.uid.as_raw(),
+            server.gid.as_raw(),
         );
         mount(Some(self.source.as_str()), &proc_path(below), Some(mountinfo::TYPE), flags, Some(options.as_str()))
     }
 
-    fn mount_with_helper(&self, below: &File, flags: MsFlags) -> io::Result<OwnedFd> {
+    fn mount_with_helper(&self, below: &File, flags: MsFlags, access: &str) -> io::Result<OwnedFd> {
         let exec = if flags.contains(MsFlags::MS_NOEXEC) { "noexec" } else { "exec" };
-        let options = format!("fsname={},subtype=cairn,{exec},{}", self.source, access_options());
+        let options = format!("fsname={},subtype=cairn,{exec},{access}", self.source);
         let (socket, helper_socket) = UnixStream::pair()?;
         let point = fs::read_link(proc_path(below))?;
         let complaint = run_helper(&["-o", &options], &point, OwnedFd::from(helper_socket).into())?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut messages = RecvAncillaryBuffer::new(&mut space);
-        let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
-        let _ = recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut messages, flags);
-        let device = messages.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
-            _ => None,
-        });
-        device.ok_or_else(|| io::Error::other(complaint))
+        socket.set_nonblocking(true)?;
+        messages::receive(socket).ok().and_then(|(_, device)| device).ok_or_else(|| io::Error::other(complaint))
     }
 
-    fn entry(&self) -> io::Result<Option<Entry>> {
+    pub(super) fn entry(&self) -> io::Result<Option<Entry>> {
         Ok(mountinfo::entries()?.into_iter().find(|entry| entry.source == self.source))
     }
 
@@ -108,6 +149,21 @@ impl Attachment {
 
     /// Aborts the connection where that is permitted, and unmounts.
     pub(super) fn remove(&self) -> io::Result<()> {
+        if self.remove_by_service() { Ok(()) } else { self.remove_here() }
+    }
+
+    /// Returns whether the service has removed the mount. It does not find one that exists only in this namespace.
+    fn remove_by_service(&self) -> bool {
+        let Some(service) = service() else { return false };
+        let before = self.entry().ok().flatten();
+        if let Err(error) = service.call(&Request::Unmount(self.source.clone()), None) {
+            tracing::warn!(%error, "cannot unmount through cairn-mount.socket");
+        }
+        before.is_none_or(|entry| mountinfo::at(&entry.point).is_none())
+    }
+
+    /// Works like [`Self::remove`], in this process's namespace.
+    pub(super) fn remove_here(&self) -> io::Result<()> {
         let Some(entry) = self.entry()? else { return Ok(()) };
         let (entry, root) = mountinfo::at(&entry.point)
             .filter(|(top, _)| top.source == self.source)
@@ -145,7 +201,9 @@ pub(crate) fn clear_stale(path: &Path) -> Result<bool, FileFault> {
     if !is_dead(&root).map_err(fault)? {
         return Ok(false);
     }
-    detach(&entry, &root).map_err(fault)?;
+    if !(Attachment { source: entry.source.clone() }).remove_by_service() {
+        detach(&entry, &root).map_err(fault)?;
+    }
     Ok(true)
 }
 
@@ -199,12 +257,18 @@ fn run_helper(options: &[&str], point: &Path, socket: Stdio) -> io::Result<Strin
     Ok(String::from_utf8_lossy(&output).trim().replace('\n', "; "))
 }
 
-fn access_options() -> &'static str {
-    if caller::can_switch_users() { "default_permissions,allow_other" } else { "default_permissions" }
+pub(super) fn open_device() -> io::Result<File> {
+    File::options().read(true).write(true).open(DEVICE)
+}
+
+/// Connects to the service, unless this process is root in the host's namespace and so does not need it.
+fn service() -> Option<Connection> {
+    let namespace = |process| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
+    if geteuid().is_root() && namespace("self") == namespace("1") { None } else { Connection::open() }
 }
 
 /// Returns the restrictions of the file system below, which the mount must not lift.
-fn restrictions(below: &File) -> io::Result<MsFlags> {
+pub(super) fn restrictions(below: &File) -> io::Result<MsFlags> {
     let present = fstatvfs(below)?.f_flag;
     let mut flags = MsFlags::empty();
     flags.set(MsFlags::MS_NOSUID, present.contains(StatVfsMountFlags::NOSUID));
@@ -228,7 +292,7 @@ fn explain(path: &Path, error: &io::Error) -> FileFault {
         refusal(path, "fusermount3 is not installed").hint("install the package fuse3")
     } else if rustix::thread::no_new_privs() == Ok(true) {
         refusal(path, "fusermount3 cannot gain its privileges, because no_new_privs is set")
-            .hint("give a systemd service the drop-in `mount.conf`, or start a container without no-new-privileges")
+            .hint(format!("{SANDBOX_HINT}; or start a container without no-new-privileges"))
     } else {
         refusal(path, &Cause(error).to_string())
             .hint(format!("check that this user may write to the directory; {SANDBOX_HINT}"))

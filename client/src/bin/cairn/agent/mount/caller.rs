@@ -61,6 +61,13 @@ impl Caller {
         self.identity.uid == owner || self.identity.uid == 0
     }
 
+    /// Returns the mode of a new entry. If the entry will belong to the agent's user in place of the caller, the caller
+    /// must not give it set-id bits.
+    pub(super) fn restrict(self, mode: u32) -> u32 {
+        let is_owner = can_switch_users() || self.identity.uid == Uid::effective().as_raw();
+        if is_owner { mode } else { mode & !(libc::S_ISUID | libc::S_ISGID) }
+    }
+
     /// Sets whether set-id bits survive the operation, for requests in which the kernel has decided that.
     pub(super) fn keeping_set_id(mut self, keep: bool) -> Self {
         self.identity.keeps_set_id = keep;

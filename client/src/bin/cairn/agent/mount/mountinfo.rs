@@ -24,6 +24,8 @@ pub(super) struct Entry {
     pub(super) connection: u32,
     pub(super) point: PathBuf,
     pub(super) source: String,
+    /// The user who serves it.
+    pub(super) user: u32,
 }
 
 /// Returns all of Cairn's mounts.
@@ -52,7 +54,8 @@ fn parse(line: &[u8]) -> Option<Entry> {
     fields.find(|field| *field == b"-")?;
     let kind = text(fields.next()?)?;
     let source = text(fields.next()?)?.to_owned();
-    (kind == TYPE).then_some(Entry { id, connection, point, source })
+    let user = text(fields.next()?)?.split(',').find_map(|option| option.strip_prefix("user_id="))?.parse().ok()?;
+    (kind == TYPE).then_some(Entry { id, connection, point, source, user })
 }
 
 /// Decodes octal escapes, such as `\040` for a space.
@@ -74,14 +77,15 @@ mod tests {
 
     #[test]
     fn a_line_with_escapes_and_optional_fields_is_parsed() {
-        let line = br"51 32 0:45 / /a\040b\134040 rw shared:3 master:1 - fuse.cairn cairn-1f rw,user_id=0";
-        let expected = Entry { id: 51, connection: 45, point: r"/a b\040".into(), source: "cairn-1f".into() };
+        let line = br"51 32 0:45 / /a\040b\134040 rw shared:3 master:1 - fuse.cairn cairn-1f rw,user_id=7";
+        let expected =
+            Entry { id: 51, connection: 45, point: r"/a b\040".into(), source: "cairn-1f".into(), user: 7 };
         assert_eq!(parse(line), Some(expected));
     }
 
     #[test]
     fn foreign_and_incomplete_lines_are_skipped() {
-        for line in ["51 32 0:45 / /a rw - fuse.sshfs fuse.cairn rw", "51 32 0:45 / /a rw - fuse.cairn", ""] {
+        for line in ["51 32 0:45 / /a rw - fuse.sshfs fuse.cairn user_id=0", "51 32 0:45 / /a rw - fuse.cairn", ""] {
             assert_eq!(parse(line.as_bytes()), None, "{line}");
         }
     }

@@ -32,6 +32,12 @@ pub(super) struct Creation {
     pub(super) umask: u32,
 }
 
+impl Creation {
+    fn permissions(self) -> Mode {
+        Mode::from_raw_mode(self.caller.restrict(self.mode))
+    }
+}
+
 /// New attributes of a file. `None` leaves an attribute as it is.
 #[derive(Default, PartialEq)]
 pub(super) struct Attributes {
@@ -89,7 +95,7 @@ impl Passthrough {
         // The kernel has checked no permissions of an existing file, so none may be opened.
         let (path, flags) =
             name.map_or((".".as_ref(), OFlags::TMPFILE), |name| (name, OFlags::CREATE | OFlags::EXCL));
-        let file = fs::openat(dir, path, flags | OFlags::RDWR | OFlags::CLOEXEC, Mode::from_raw_mode(creation.mode))?;
+        let file = fs::openat(dir, path, flags | OFlags::RDWR | OFlags::CLOEXEC, creation.permissions())?;
         let (id, metadata) = self.inodes.remember(file.into(), Access::ReadWrite, entry)?;
         changing.record(Change::Created(inode_of(&metadata)));
         Ok((id, metadata))
@@ -99,7 +105,7 @@ impl Passthrough {
     pub(super) fn make(&self, creation: Creation, name: Name<'_>, device: u32) -> Result<(Id, Metadata)> {
         let dir = self.inodes.file(name.parent, Access::Path)?;
         let changing = self.begin_creation(creation, &dir, &[name])?;
-        let mode = Mode::from_raw_mode(creation.mode);
+        let mode = creation.permissions();
         match FileType::from_raw_mode(creation.mode) {
             FileType::Directory => fs::mkdirat(dir, name.name, mode)?,
             kind => fs::mknodat(dir, name.name, kind, mode, device.into())?,
