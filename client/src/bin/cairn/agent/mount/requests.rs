@@ -409,7 +409,8 @@ impl Filesystem for Requests {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        reply.error(Errno::ENOSYS);
+        // After ENOSYS, kernels before 5.8 would no longer write mapped pages back at a close.
+        reply.ok();
     }
 
     fn poll(
