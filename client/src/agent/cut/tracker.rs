@@ -15,6 +15,7 @@ mod listing;
 
 use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use cairn_store::patch::Patch;
 
 use super::mirror::Limit;
 use super::output::check_needed;
+use super::stamp::Inode;
 use super::version::Versions;
 use crate::protocol::fault::Fault;
 use changes::Changes;
@@ -135,6 +137,17 @@ impl Tracker {
 }
 
 impl Changing<'_> {
+    /// Records the path of an inode whose change is about to be recorded. The listing may know it by another number,
+    /// because overlayfs renumbers inodes. `path` is called only for the inode's first change after a cut.
+    pub fn locate(&self, inode: Inode, path: impl FnOnce() -> Option<PathBuf>) {
+        let is_first = !lock(&self.tracker.backlog).changes.has(inode);
+        let Some(path) = is_first.then(path).flatten() else { return };
+        if let Some(copying) = lock(&self.tracker.copying).as_mut() {
+            copying.locate(inode, &path);
+        }
+        lock(&self.tracker.backlog).changes.paths.insert(inode, path);
+    }
+
     /// Records a change. The caller makes it afterwards.
     pub fn record(&self, change: Change<'_>) {
         if let Some(copying) = lock(&self.tracker.copying).as_mut() {

@@ -158,3 +158,22 @@ fn first_patch_of_a_loaded_directory_has_only_its_changes() {
     tracked.change((0, 1, 0, 9000, 10));
     assert_eq!(tracked.save(&[]).data_bytes(), 2 * 4096);
 }
+
+#[test]
+fn changes_of_renumbered_inodes_are_found_by_their_paths() {
+    let mut tracked = with_a_saved_file();
+    let (file, folder) = ((u64::MAX, 1), (u64::MAX, 2));
+    let changing = tracked.tracker.begin();
+    changing.locate(file, || Some(NAMES[0].into()));
+    changing.record(Recorded::Bytes(file, 9000..9011));
+    change(&tracked.world, (0, 0, 0, 9000, 10));
+    drop(changing);
+    assert!(tracked.save(&[]).data_bytes() > 400_000);
+
+    let changing = tracked.tracker.begin();
+    changing.locate(folder, || Some("".into()));
+    changing.record(Recorded::Name(folder, "new".as_ref()));
+    fs::write(tracked.world.at("new"), "x").unwrap();
+    drop(changing);
+    assert_eq!(tracked.save(&[]).data_bytes(), 4096 + 1);
+}

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
+use std::path::PathBuf;
 
 use rangemap::RangeSet;
 
@@ -35,6 +36,8 @@ pub(super) struct Changes {
     /// The inodes that have changed in any way, with their changed bytes.
     pub(super) inodes: HashMap<Inode, RangeSet<u64>>,
     pub(super) names: HashSet<(Inode, OsString)>,
+    /// The path of each inode at its first change, unless it is new or has none.
+    pub(super) paths: HashMap<Inode, PathBuf>,
     /// Whether changes were forgotten for lack of memory, so that anything may have changed.
     pub(super) has_overflowed: bool,
     /// The number of distinct bytes that were written.

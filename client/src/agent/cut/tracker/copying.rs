@@ -63,6 +63,13 @@ impl Copying {
         Ok(Self { root, target, missing, paths, opened: None, failure: None })
     }
 
+    /// Records that the entry at `path` is now known as `inode`.
+    pub(super) fn locate(&mut self, inode: Inode, path: &Path) {
+        if self.missing.range(path.to_owned()..).next().is_some_and(|(missing, _)| missing.starts_with(path)) {
+            self.paths.entry(inode).or_insert_with(|| path.to_owned());
+        }
+    }
+
     /// Copies the bytes that `change` would overwrite, or would take away from their path. A failure spoils the cut, and
     /// does not concern the program.
     pub(super) fn preserve(&mut self, change: &Change<'_>) {

@@ -153,7 +153,7 @@ impl Listing {
         }
     }
 
-    /// Turns the changes into stale paths. A change to an unknown inode is below such a path, or is excluded.
+    /// Turns the changes into stale paths.
     fn mark_stale(&mut self, changes: Changes) {
         if changes.has_overflowed {
             self.nodes.clear();
@@ -165,12 +165,32 @@ impl Listing {
             self.recorded.extend(self.inode_at(&path));
             self.stale.insert(path);
         }
+        let is_renamed = |inode, path: &Path| {
+            self.nodes.contains_key(inode) && path.ancestors().any(|above| self.stale.contains(above))
+        };
+        let is_unknown =
+            |(inode, path): &(_, &PathBuf)| self.inode_at(path).as_ref() != Some(*inode) && !is_renamed(*inode, path);
+        for (_, path) in Vec::from_iter(changes.paths.iter().filter(is_unknown)) {
+            self.distrust(path);
+        }
         for (inode, bytes) in changes.inodes {
             let Some(node) = self.nodes.get(&inode) else { continue };
             self.recorded.insert(inode);
             self.revision.bytes.entry(inode).or_default().extend(bytes);
             self.stale.extend(node.paths.first().filter(|_| node.body != Body::Folder).cloned());
         }
+    }
+
+    /// Makes the next update read the entry at `path` again, with all its bytes and names. It need not be listed.
+    fn distrust(&mut self, path: &Path) {
+        if let Some(node) = self.inode_at(path).and_then(|inode| self.nodes.get(&inode)) {
+            self.recorded.insert(node.stamp.inode);
+            self.revision.bytes.entry(node.stamp.inode).or_default().insert(WHOLE);
+            self.stale.extend(node.paths.iter().cloned());
+        }
+        // A look-up must not begin inside an excluded directory.
+        let top = path.ancestors().find(|path| path.parent().is_none_or(|folder| self.paths.contains_key(folder)));
+        self.stale.extend(top.map(Path::to_owned));
     }
 
     fn forget(&mut self, stale: &Path) {

@@ -16,6 +16,7 @@
 //! | `gate` | admits requests until the mount is closed |
 //! | `passthrough` | records and performs the changes |
 //! | `inodes`, `nodes`, `descriptors` | find the file below for a request |
+//! | `overlay` | keeps overlayfs from splitting a file during a mount |
 //! | `deletions` | lets a change on a full disk wait for the space of deleted files |
 //! | `reads`, `listings` | read files and directories |
 //! | `caller` | gives a serving thread the identity of the calling process |
@@ -36,6 +37,7 @@ mod listings;
 mod messages;
 mod mountinfo;
 mod nodes;
+mod overlay;
 mod passthrough;
 mod reads;
 mod replies;
@@ -63,6 +65,7 @@ use self::descriptors::{open_entry, reopen};
 pub(crate) use self::fsyncs::Fsyncs;
 use self::gate::Gate;
 use self::inodes::Inodes;
+pub(crate) use self::overlay::copy_up_links;
 use self::passthrough::Passthrough;
 use self::requests::Requests;
 pub(crate) use self::service::run as serve;

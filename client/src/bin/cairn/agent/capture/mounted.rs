@@ -25,7 +25,7 @@ use super::cutter::Uncut;
 use super::series::Series;
 use super::staged::{Content, Staged};
 use super::{StateReader, blocking, lock};
-use crate::agent::mount::{Fsyncs, Mount};
+use crate::agent::mount::{Fsyncs, Mount, copy_up_links};
 use crate::agent::process::flusher::Flusher;
 
 /// A state whose command runs on a mount.
@@ -99,13 +99,15 @@ impl MountedState {
         self.check_level(node).await?;
         let state = Arc::clone(self);
         let mounted = blocking(move |_| {
+            let path = state.reader.setup.state.path();
+            copy_up_links(path, state.reader.setup.state.selection())
+                .map_err(|error| FileFault::new("mount", path, &error))?;
             let mut cuts = lock(&state.cuts);
             let listing = state.listing(&mut cuts)?;
             drop(state.tracker.freeze(listing)?);
             if let Some(series) = loaded.and_then(|loaded| Series::of_loaded(&loaded, listing)) {
                 *lock(&state.reader.series) = series;
             }
-            let path = state.reader.setup.state.path();
             let mount = Mount::new(path, state.open()?, Arc::clone(&state.tracker), state.fsyncs.clone())?;
             *lock(&state.mount) = Some(Arc::new(mount));
             Ok(())

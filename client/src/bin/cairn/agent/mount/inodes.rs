@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::io::Result;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use cairn_client::agent::cut::Inode;
@@ -73,6 +74,10 @@ impl Inodes {
 
     pub(super) fn inode(&self, id: Id) -> Result<Inode> {
         Ok(lock(&self.state).nodes.inode(id).ok_or(Errno::STALE)?)
+    }
+
+    pub(super) fn path(&self, id: Id) -> Option<PathBuf> {
+        lock(&self.state).nodes.path(id)
     }
 
     /// Returns a descriptor that allows `access`.

@@ -4,6 +4,8 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::iter::successors;
+use std::path::PathBuf;
 
 use cairn_client::agent::cut::Inode;
 
@@ -62,6 +64,14 @@ impl Nodes {
     /// Returns a name of the node. The root and deleted files have none.
     pub(super) fn name(&self, id: Id) -> Option<Name<'_>> {
         self.nodes.get(&id)?.names.last().map(|(parent, name)| Name { parent: *parent, name })
+    }
+
+    /// Returns a path of the node, relative to the root. A deleted file has none.
+    pub(super) fn path(&self, id: Id) -> Option<PathBuf> {
+        // Renames that bypassed the mount can leave a cycle in the table.
+        let names: Vec<_> = successors(self.name(id), |name| self.name(name.parent)).take(self.count()).collect();
+        let top = names.last().map_or(id, |name| name.parent);
+        (top == ROOT).then(|| names.iter().rev().map(|name| name.name).collect())
     }
 
     pub(super) fn find(&self, inode: Inode) -> Option<Id> {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use cairn_client::agent::cut::{Change, Changing, Tracker};
+use cairn_client::agent::cut::{Change, Changing, Inode, Tracker};
 use fuser::TimeOrNow;
 use rustix::fs::{
     self, AtFlags, CWD, FallocateFlags, FileType, Gid, Mode, OFlags, RenameFlags, Timespec, Timestamps, Uid,
@@ -65,15 +65,20 @@ impl Passthrough {
         caller.assume()?;
         let changing = self.tracker.begin();
         for name in names {
-            changing.record(Change::Name(self.inodes.inode(name.parent)?, name.name));
+            changing.record(Change::Name(self.locate(&changing, name.parent)?, name.name));
         }
         Ok(changing)
+    }
+
+    /// Returns the inode under which to record a change of `id`.
+    fn locate(&self, changing: &Changing<'_>, id: Id) -> Result<Inode> {
+        self.inodes.inode(id).inspect(|inode| changing.locate(*inode, || self.inodes.path(id)))
     }
 
     /// Begins a change of the attributes of `id`.
     fn begin_attributes(&self, caller: Caller, id: Id) -> Result<Changing<'_>> {
         let changing = self.begin(caller, &[])?;
-        changing.record(Change::Attributes(self.inodes.inode(id)?));
+        changing.record(Change::Attributes(self.locate(&changing, id)?));
         Ok(changing)
     }
 
@@ -127,7 +132,7 @@ impl Passthrough {
         let file = self.inodes.file(id, Access::Path)?;
         let dir = self.inodes.file(name.parent, Access::Path)?;
         let changing = self.begin(caller, &[name])?;
-        changing.record(Change::Attributes(self.inodes.inode(id)?));
+        changing.record(Change::Attributes(self.locate(&changing, id)?));
         // This follows only the link in /proc, even if `file` is a symbolic link itself.
         fs::linkat(CWD, proc_path(&file), dir, name.name, AtFlags::SYMLINK_FOLLOW)?;
         self.inodes.look_up(name)
@@ -170,7 +175,7 @@ impl Passthrough {
         let file = self.inodes.file(id, Access::Write)?;
         self.tracker.throttle(data.len());
         let changing = self.begin(caller, &[])?;
-        changing.record(Change::Bytes(self.inodes.inode(id)?, offset..offset.saturating_add(data.len() as u64)));
+        changing.record(Change::Bytes(self.locate(&changing, id)?, offset..offset.saturating_add(data.len() as u64)));
         write(&file, data, offset)
     }
 
@@ -183,7 +188,7 @@ impl Passthrough {
         let file = self.inodes.file(id, Access::Write)?;
         let changing = self.begin_attributes(caller, id)?;
         if mode.intersects(zeroing) {
-            changing.record(Change::Bytes(self.inodes.inode(id)?, offset..offset.saturating_add(length)));
+            changing.record(Change::Bytes(self.locate(&changing, id)?, offset..offset.saturating_add(length)));
         }
         Ok(fs::fallocate(file, mode, offset, length)?)
     }
@@ -206,7 +211,7 @@ impl Passthrough {
             fs::chownat(&file, "", new.uid.map(Uid::from_raw), new.gid.map(Gid::from_raw), AtFlags::EMPTY_PATH)?;
         }
         if let Some(size) = new.size {
-            changing.record(Change::Bytes(self.inodes.inode(id)?, size..u64::MAX));
+            changing.record(Change::Bytes(self.locate(&changing, id)?, size..u64::MAX));
             caller.keeping_set_id(!clears_set_id).assume()?;
             self.inodes.file(id, Access::Write)?.set_len(size)?;
         }
