@@ -16,6 +16,7 @@
 //! | `gate` | admits requests until the mount is closed |
 //! | `passthrough` | records and performs the changes |
 //! | `inodes`, `nodes`, `descriptors` | find the file below for a request |
+//! | `locks` | keeps processes that bypass the mount from the files in use |
 //! | `overlay` | keeps overlayfs from splitting a file during a mount |
 //! | `deletions` | lets a change on a full disk wait for the space of deleted files |
 //! | `reads`, `listings` | read files and directories |
@@ -34,6 +35,7 @@ mod fsyncs;
 mod gate;
 mod inodes;
 mod listings;
+mod locks;
 mod messages;
 mod mountinfo;
 mod nodes;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Result;
 
+use super::locks;
 use super::nodes::Id;
 
 /// Number of files in the cache, however high the limit of descriptors is.
@@ -38,6 +39,10 @@ impl Access {
         }
     }
 
+    pub(super) fn writes(self) -> bool {
+        self.includes(Self::Write)
+    }
+
     fn includes(self, other: Self) -> bool {
         self == other || self == Self::ReadWrite || other == Self::Path
     }
@@ -48,6 +53,21 @@ impl Access {
 pub(super) struct Slot {
     files: Vec<(Access, Arc<File>)>,
     used_at: u64,
+}
+
+impl Slot {
+    /// Returns the descriptor that holds the file's [`locks`].
+    fn writable(&self) -> Option<&File> {
+        self.files.iter().find(|(access, _)| access.writes()).map(|(_, file)| &**file)
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if let Some(file) = self.writable() {
+            locks::release(file);
+        }
+    }
 }
 
 /// The cache. It aims at a quarter of the process's limit. Files that cannot be evicted may fill half of it.
@@ -90,7 +110,7 @@ impl Descriptors {
         self.slots.len() >= self.limit / 2
     }
 
-    /// Removes the least recently used files if there are too many, and returns them.
+    /// Removes the least recently used files if there are too many, and returns them. Locked files go last.
     pub(super) fn evict(&mut self, can_reopen: impl Fn(Id, &File) -> bool) -> Vec<Slot> {
         let capacity = (self.limit / 4).min(CACHED_MAX);
         if self.slots.len() <= self.evict_at.max(capacity) && !self.is_full() {
@@ -98,7 +118,7 @@ impl Descriptors {
         }
         let batch = capacity / 4;
         let mut oldest: Vec<_> = self.slots.iter().collect();
-        oldest.sort_unstable_by_key(|(_, slot)| slot.used_at);
+        oldest.sort_unstable_by_key(|(_, slot)| (slot.writable().is_some(), slot.used_at));
         let evicted: Vec<Id> = oldest
             .into_iter()
             .filter(|(id, slot)| slot.files.iter().all(|(_, file)| can_reopen(**id, file)))

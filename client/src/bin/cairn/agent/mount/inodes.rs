@@ -10,6 +10,7 @@ use std::io::Result;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
 
 use cairn_client::agent::cut::Inode;
 use rustix::fs::{AtFlags, RenameFlags, renameat_with, unlinkat};
@@ -18,7 +19,10 @@ use rustix::io::Errno;
 use super::deletions::Deletions;
 use super::descriptors::{Access, Descriptors, open_entry, reopen};
 use super::nodes::{Id, Name, Nodes, ROOT};
-use super::{caller, lock};
+use super::{caller, lock, locks, wait_until};
+
+/// Longest wait for a file that a process below the mount has locked.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The files below one mount.
 pub(super) struct Inodes {
@@ -98,6 +102,10 @@ impl Inodes {
             Access::Write => open(Access::ReadWrite).or_else(|_| open(access))?,
             _ => open(access)?,
         };
+        if access.writes() {
+            // An open file has lost its locks with its evicted descriptor.
+            locks::acquire(&file);
+        }
         self.update(|state| state.cache(id, access, file.clone()));
         Ok(file)
     }
@@ -156,8 +164,20 @@ impl Inodes {
 
     /// Counts an open file of the application.
     pub(super) fn open(&self, id: Id, access: Access) -> Result<()> {
-        self.file(id, access)?;
+        // Counting comes first, or a concurrent release could close the locked descriptor.
         *lock(&self.state).open.entry((id, access)).or_default() += 1;
+        self.admit(id, access).inspect_err(|_| self.release(id, access))
+    }
+
+    /// Opens the file below, and locks it for a writer.
+    fn admit(&self, id: Id, access: Access) -> Result<()> {
+        self.file(id, access)?;
+        let acquire = || self.file(id, access).is_ok_and(|file| locks::acquire(&file));
+        if access.writes() && !wait_until(LOCK_TIMEOUT, acquire) {
+            let path = self.path(id).unwrap_or_default();
+            tracing::warn!(?path, "refused to open a file that a process has locked below the mount");
+            return Err(Errno::BUSY.into());
+        }
         Ok(())
     }
 
@@ -345,6 +365,21 @@ mod tests {
         fs::rename(root.path().join("dir"), root.path().join("elsewhere")).unwrap();
         symlink("elsewhere", root.path().join("dir")).unwrap();
         assert_eq!(inodes.file(a, Access::Write).unwrap_err().raw_os_error(), Some(libc::ESTALE));
+    }
+
+    #[test]
+    fn a_writer_and_a_lock_below_exclude_each_other() {
+        let (root, inodes, [_, a, _]) = example();
+        let below = File::options().write(true).open(root.path().join("dir/a")).unwrap();
+        inodes.open(a, Access::Write).unwrap();
+        open_many(&root, &inodes);
+        assert!(below.try_lock_shared().is_err());
+        assert!(rustix::fs::fcntl_lock(&below, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err());
+        inodes.release(a, Access::Write);
+
+        below.try_lock_shared().unwrap();
+        assert_eq!(inodes.open(a, Access::ReadWrite).unwrap_err().raw_os_error(), Some(libc::EBUSY));
+        assert!(inodes.mappable().is_empty() && inodes.open(a, Access::Read).is_ok());
     }
 
     #[test]
