@@ -1,5 +1,6 @@
 //! `--capture mount`: the agent serves a file system over the state while its command runs. `sync` adds `--sync`.
 
+mod bypass;
 mod machine;
 mod sync;
 

@@ -8,10 +8,12 @@
 //! - `changes`: the pages, names and attributes that have changed since the last cut.
 //! - `listing`: the directory's entries. A cut reads only the changed ones again.
 //! - `copying`: the bytes of a cut that are still only in the program's files.
+//! - `watch`: the changes that other processes make below the mount.
 
 mod changes;
 mod copying;
 mod listing;
+mod watch;
 
 use std::fs::File;
 use std::io;
@@ -30,8 +32,9 @@ use changes::Changes;
 use copying::Copying;
 
 pub use changes::Change;
-pub use listing::Listing;
 pub(super) use listing::Revision;
+pub use listing::{Bypass, Listing};
+pub use watch::Watch;
 
 /// Number of bytes that the program may change during one save before its writes are slowed.
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;
@@ -105,13 +108,17 @@ impl Tracker {
     pub fn freeze(&self, listing: &mut Listing) -> Result<Frozen<'_>, Fault> {
         let frozen = Frozen { tracker: self, _gate: self.gate.write().unwrap_or_else(PoisonError::into_inner) };
         let changes = std::mem::take(&mut lock(&self.backlog).changes);
-        listing.update(changes)?;
+        listing.update(changes, || lock(&self.backlog).count += 1)?;
         Ok(frozen)
     }
 
-    /// Checks some entries for changes that have bypassed the mount. The next cut has those.
-    pub fn audit(&self, listing: &mut Listing) {
-        if listing.audit(|inode| lock(&self.backlog).changes.has(inode)) {
+    /// Checks the next `count` entries for changes that have bypassed the mount. The next cut has those.
+    pub fn audit(&self, listing: &mut Listing, count: usize, is_open_in_mount: impl Fn(Inode) -> bool) {
+        listing.audit_held(is_open_in_mount);
+        for (path, inode) in listing.next_audited(count) {
+            listing.audit(&path, inode, || lock(&self.backlog).changes.has(inode));
+        }
+        if listing.has_stale() {
             lock(&self.backlog).count += 1;
         }
     }

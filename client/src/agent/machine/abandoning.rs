@@ -1,4 +1,4 @@
-//! Abandoning: the disk has lost a write to the state, so the ownership ends without another save.
+//! Abandoning: the local files have lost a write, so the ownership ends without another save.
 //!
 //! Linux reports a failed write-back only once. After the agent has received that error, the command's own fsync would
 //! succeed, and reads may return zeros. The command is therefore killed, and the next start loads the newest version.
@@ -19,16 +19,16 @@ pub(super) struct Abandoning {
 
 impl Abandoning {
     pub(super) fn start(context: &mut Context<'_>, mut own: Own, fault: &Fault, is_exiting: bool) -> Next<Self> {
-        let why = format!("the disk has lost a write, so the state may be damaged: {fault}");
+        let why = format!("the local files have lost a write: {fault}");
         let awaits_manager = context.settings.managed && !is_exiting;
         if !awaits_manager {
             // This goes first, because the mark is on the failing disk.
             context.act(Action::Kill);
             context.say(Topic::Stopping, own.saves.version, format!("{why}: killing the command"));
         }
-        let mut hint = "repair the disk, and check the state: no version can replace it";
+        let mut hint = "remove the cause, and check the state: no version can replace it";
         if own.saves.version.is_some() {
-            hint = "repair the disk; the next start continues from the newest version";
+            hint = "remove the cause; the next start continues from the newest version";
             context.memory.set_outdated(own.epoch);
             context.write();
         }

@@ -49,7 +49,7 @@ enum Phase {
     Saving(Saving),
     /// The command has stopped, and an operator's task is being executed.
     Executing(Executing),
-    /// The disk has lost a write, and the command is being killed.
+    /// The local files have lost a write, and the command is being killed.
     Abandoning(Abandoning),
     /// The name is being released, or was lost.
     Leaving(Leaving),

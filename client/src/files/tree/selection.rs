@@ -1,5 +1,7 @@
 //! The choice of the entries of a directory that are saved.
 
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::str::FromStr;
 
 use glob::MatchOptions;
@@ -21,6 +23,12 @@ impl Selection {
     /// Returns whether this is the default selection.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns whether a file at this relative path is saved.
+    pub fn includes_file(&self, path: &Path) -> bool {
+        let mut entries = path.ancestors().filter(|entry| entry.file_name().is_some());
+        !entries.any(|entry| self.excludes(entry.as_os_str().as_bytes(), entry != path))
     }
 
     /// Returns whether a pattern matches the entry itself. `path` is relative to the root.

@@ -20,8 +20,6 @@ pub(crate) struct Warnings {
     pub(crate) untracked: Paths,
     /// Devices that a cut leaves out.
     pub(crate) devices: Paths,
-    /// Files that were written below a mount, and not through it.
-    pub(crate) bypassed: Paths,
 }
 
 impl Warnings {
@@ -46,13 +44,7 @@ impl Warnings {
             format!("writes through links that lead out of {root} are lost with this machine: {list}; move their targets into it")
         });
         let devices = self.devices.list().map(|list| format!("the devices in {root} are not saved: {list}"));
-        let bypassed = self.bypassed.list().map(|list| {
-            format!(
-                "files in {root} were written without passing its mount, so they are saved late: {list}; start their \
-                 writer as part of the command"
-            )
-        });
-        [outside, appended, pipes, untracked, devices, bypassed].into_iter().flatten().collect()
+        [outside, appended, pipes, untracked, devices].into_iter().flatten().collect()
     }
 }
 

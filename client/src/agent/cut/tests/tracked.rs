@@ -21,6 +21,14 @@ impl Tracked {
         Self { world, tracker: Tracker::default(), listing }
     }
 
+    fn audit(&mut self) {
+        self.tracker.audit(&mut self.listing, usize::MAX, |_| false);
+    }
+
+    fn bypassed(&mut self) -> Option<String> {
+        Some(self.listing.take_bypass()?.path.display().to_string())
+    }
+
     fn record_name(&self, path: &Path) {
         if let Some(folder) = inode(path.parent().unwrap()) {
             self.tracker.begin().record(Recorded::Name(folder, path.file_name().unwrap()));
@@ -118,7 +126,7 @@ fn write_costs_its_page_and_a_new_name_only_the_index() {
     for (way, one, other) in [(5, 0, 1), (7, 1, 0), (6, 0, 0)] {
         tracked.change((way, one, other, 0, 0));
         assert_eq!(tracked.save(&[]).data_bytes(), 4096);
-        tracked.tracker.audit(&mut tracked.listing);
+        tracked.audit();
         assert_eq!(tracked.save(&[]).edits(), []);
     }
 }
@@ -138,9 +146,9 @@ fn unrecorded_changes_are_found_by_the_audit_and_by_a_scan() {
     let mut tracked = with_a_saved_file();
     change(&tracked.world, (0, 0, 0, 9000, 10));
     change(&tracked.world, (0, 1, 0, 5, 10));
-    tracked.tracker.audit(&mut tracked.listing);
+    tracked.audit();
     tracked.save(&[]);
-    assert!(tracked.listing.take_warnings()[0].contains("saved late: \"a\""));
+    assert_eq!(tracked.bypassed().as_deref(), Some("a"));
 
     change(&tracked.world, (0, 1, 0, 6, 2));
     tracked.listing.rescan(File::open(tracked.world.at("")).unwrap());
@@ -176,4 +184,17 @@ fn changes_of_renumbered_inodes_are_found_by_their_paths() {
     fs::write(tracked.world.at("new"), "x").unwrap();
     drop(changing);
     assert_eq!(tracked.save(&[]).data_bytes(), 4096 + 1);
+}
+
+#[test]
+fn file_that_was_open_before_the_mount_counts_as_changed_while_it_stays_open() {
+    let mut tracked = with_a_saved_file();
+    let _writer = File::options().write(true).open(tracked.world.at("a")).unwrap();
+    tracked.listing.watch();
+    tracked.save(&[]);
+    for _ in 0..2 {
+        assert_eq!(tracked.bypassed().as_deref(), Some("a"));
+        tracked.audit();
+        assert!(tracked.save(&[]).data_bytes() > 400_000);
+    }
 }

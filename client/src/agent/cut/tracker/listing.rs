@@ -2,8 +2,9 @@
 //!
 //! An update forgets each *stale* path with all that is below it, and then looks it up again. Files are identified by
 //! their inodes, so a rename changes no bytes. A file whose times have changed without a recorded change counts as
-//! rewritten. That rule finds the writes that have bypassed the mount, or were made while there was none.
+//! rewritten. That rule finds the writes that were made while there was no mount. `bypass` finds those below one.
 
+mod bypass;
 mod node;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -15,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use rangemap::RangeSet;
-use rustix::fs::{AtFlags, FileType, fstat, statat, syncfs};
+use rustix::fs::{FileType, fstat, syncfs};
 
 use super::changes::{Changes, WHOLE};
 use crate::agent::cut::source::{ENTRIES_MAX, Source};
@@ -26,10 +27,10 @@ use crate::files::tree::image::{Body, Placed};
 use crate::files::tree::walk::{open_below, walk_at};
 use crate::files::tree::{Accounts, Found, Warnings};
 use crate::protocol::fault::{Fault, FileFault};
+use bypass::Outside;
 use node::Node;
 
-/// Number of entries that one audit checks. They take about a millisecond.
-const AUDITED_MAX: usize = 512;
+pub use bypass::Bypass;
 
 /// The entries of a directory.
 #[derive(Debug)]
@@ -46,8 +47,7 @@ pub struct Listing {
     revision: Revision,
     /// The inodes that have changed since [`Listing::sync`], up to one more than are synced alone.
     unsynced: HashSet<Inode>,
-    /// The first path of the next audit.
-    audit_from: PathBuf,
+    outside: Outside,
     accounts: Accounts,
     warnings: Warnings,
 }
@@ -76,7 +76,7 @@ impl Listing {
             recorded: HashSet::new(),
             revision: Revision { is_whole: true, ..Revision::default() },
             unsynced: HashSet::new(),
-            audit_from: PathBuf::new(),
+            outside: Outside::default(),
             accounts: Accounts::default(),
             warnings: Warnings::default(),
         }
@@ -127,12 +127,20 @@ impl Listing {
     }
 
     /// Reads the changed entries again. The directory must hold still. After an error, the next update scans it.
-    pub(super) fn update(&mut self, changes: Changes) -> Result<(), Fault> {
+    /// Calls `on_unrecorded` if other processes may have changed an entry.
+    pub(super) fn update(&mut self, mut changes: Changes, on_unrecorded: impl FnOnce()) -> Result<(), Fault> {
+        let notices = self.outside.take_notices();
+        changes.has_overflowed |= notices.has_overflowed;
         self.mark_stale(changes);
+        if self.mark_noticed(&notices) {
+            on_unrecorded();
+        }
         let mut stale = Vec::from_iter(std::mem::take(&mut self.stale));
         stale.dedup_by(|path, earlier| path.starts_with(earlier));
         stale.iter().for_each(|path| self.forget(path));
         let read = stale.iter().try_for_each(|path| self.look_up(path)).and_then(|()| self.read_recorded());
+        self.report_created(&notices);
+        self.outside.is_before_mount = false;
         if read.is_err() {
             self.stale.insert(PathBuf::new());
         }
@@ -234,6 +242,7 @@ impl Listing {
                 return Ok(());
             }
         }
+        self.outside.observe(found);
         let known = self.nodes.get(&stamp.inode).map(|node| node.stamp);
         let is_recorded = known.is_some() && self.recorded.contains(&stamp.inode);
         if is_recorded || known != Some(stamp) {
@@ -293,23 +302,8 @@ impl Listing {
         self.revision.inodes.insert(inode);
     }
 
-    /// Compares the next entries with the disk, and returns whether one differs although no change `is_pending` for it.
-    pub(super) fn audit(&mut self, is_pending: impl Fn(Inode) -> bool) -> bool {
-        let mut entries = self.paths.range(std::mem::take(&mut self.audit_from)..);
-        for (path, inode) in entries.by_ref().take(AUDITED_MAX) {
-            let stat = statat(&self.root, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH);
-            // A missing or replaced entry is a change of its directory.
-            let now = stat.ok().map(|stat| FileStamp::of(&stat)).filter(|now| now.inode == *inode);
-            let Some((now, node)) = now.zip(self.nodes.get(inode)) else { continue };
-            if (now.modified, now.size) != (node.stamp.modified, node.stamp.size) && !is_pending(*inode) {
-                self.stale.insert(path.clone());
-                if matches!(node.body, Body::File { .. }) {
-                    self.warnings.bypassed.add(path);
-                    self.revision.bytes.entry(*inode).or_default().insert(WHOLE);
-                }
-            }
-        }
-        self.audit_from = entries.next().map(|(path, _)| path.clone()).unwrap_or_default();
+    /// Returns whether the next update reads an entry although no change is recorded.
+    pub(super) fn has_stale(&self) -> bool {
         !self.stale.is_empty()
     }
 

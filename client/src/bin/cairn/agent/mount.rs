@@ -3,7 +3,7 @@
 //!
 //! Writes reach the files below before they return, so those files are always as `kill -9` would leave them. Only
 //! stores into memory maps stay in the kernel, until [`flush`]. The kernel also checks permissions, handles locks,
-//! and caches data, attributes and names: nothing else may change the files below while they are covered.
+//! and caches data, attributes and names. The tracker finds the changes that other processes make below the mount.
 //!
 //! Threads of the agent serve the mount, so the agent itself must never access it. After a SIGKILL, the accessing
 //! thread would wait forever for the serving threads, and keep the connection open.
@@ -49,14 +49,14 @@ mod service;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_client::agent::cut::{Inode, Tracker};
+use cairn_client::agent::cut::{Inode, Tracker, Watch};
 use cairn_client::protocol::fault::FileFault;
-use fuser::{Config, Session, SessionACL};
+use fuser::{Config, INodeNo, Notifier, Session, SessionACL};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::{CWD, OFlags};
 use rustix::io::Errno;
@@ -75,8 +75,8 @@ pub(crate) use self::service::run as serve;
 /// Number of serving threads. Two remain for other requests while the disk is slow to sync. `fuser` allocates a
 /// buffer of 16 MiB for each.
 const THREADS: usize = disk_syncs::RUNNING_MAX + 2;
-/// Interval at which the threads that wait for a commit are checked for SIGKILL.
-const KILL_CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 40_000_000 };
+/// Interval at which the threads that wait for a commit are checked for SIGKILL, and the [`Watch`] is read.
+const CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 40_000_000 };
 /// Longest wait at closing for the kernel to write back and release mapped files.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without writeback after which a file that is still open is taken to belong to an outside process.
@@ -90,6 +90,8 @@ pub(crate) struct Mount {
     gate: Arc<Gate>,
     inodes: Arc<Inodes>,
     fsyncs: Option<Arc<Fsyncs>>,
+    /// `None` until the mount is served.
+    kernel: Option<Notifier>,
     /// Event that ends the watching thread.
     stop: Arc<OwnedFd>,
     closed: Once,
@@ -102,6 +104,7 @@ impl Mount {
         path: &Path,
         below: File,
         tracker: Arc<Tracker>,
+        watch: Option<Arc<Watch>>,
         fsyncs: Option<Arc<Fsyncs>>,
     ) -> Result<Self, FileFault> {
         let fault = |error: io::Error| FileFault::new("mount", path, &error);
@@ -111,12 +114,13 @@ impl Mount {
         let inodes = Arc::new(Inodes::new(below.clone(), limit).map_err(fault)?);
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|error| fault(error.into()))?);
         let (attachment, device) = Attachment::new(path, &below)?;
-        let mount = Self { attachment, gate: Arc::default(), inodes, fsyncs, stop, closed: Once::new() };
-        mount.serve(device, tracker).and_then(|()| mount.watch()).map_err(fault)?;
+        let mut mount =
+            Self { attachment, gate: Arc::default(), inodes, fsyncs, kernel: None, stop, closed: Once::new() };
+        mount.serve(device, tracker).and_then(|()| mount.watch(watch)).map_err(fault)?;
         Ok(mount)
     }
 
-    fn serve(&self, device: OwnedFd, tracker: Arc<Tracker>) -> io::Result<()> {
+    fn serve(&mut self, device: OwnedFd, tracker: Arc<Tracker>) -> io::Result<()> {
         #[cfg(target_env = "gnu")]
         allocator::map_large_buffers();
         let files = Passthrough::new(self.inodes.clone(), tracker);
@@ -125,6 +129,7 @@ impl Mount {
         config.n_threads = Some(THREADS);
         // The kernel decides which users have access.
         let session = Session::from_fd(requests, device, SessionACL::All, config)?;
+        self.kernel = Some(session.notifier());
         let gate = self.gate.clone();
         thread::Builder::new().name("mount".into()).spawn(move || {
             if let Err(error) = session.run() {
@@ -136,8 +141,8 @@ impl Mount {
     }
 
     /// Starts the thread that detects two events for which the kernel sends no request: a lazy unmount, and SIGKILL
-    /// for a thread that has already been interrupted by another signal.
-    fn watch(&self) -> io::Result<()> {
+    /// for a thread that has already been interrupted by another signal. It also keeps `below` from overflowing.
+    fn watch(&self, below: Option<Arc<Watch>>) -> io::Result<()> {
         let table = File::open(mountinfo::PATH)?;
         let attachment = self.attachment.clone();
         let gate = self.gate.clone();
@@ -146,13 +151,16 @@ impl Mount {
         thread::Builder::new().name("mount-watch".into()).spawn(move || {
             loop {
                 let mut events = [PollFd::new(&stop, PollFlags::IN), PollFd::new(&table, PollFlags::PRI)];
-                let _ = poll(&mut events, fsyncs.is_some().then_some(&KILL_CHECK_INTERVAL));
+                let _ = poll(&mut events, Some(&CHECK_INTERVAL));
                 let [stopped, table_changed] = events.map(|event| !event.revents().is_empty());
                 if stopped {
                     return;
                 }
                 if table_changed && attachment.is_unmounted() {
                     gate.set_broken();
+                }
+                if let Some(below) = &below {
+                    below.collect();
                 }
                 if let Some(fsyncs) = &fsyncs {
                     fsyncs.fail_killed(caller::is_being_killed);
@@ -165,6 +173,24 @@ impl Mount {
     /// Returns the files that are open for reading and writing. Only those can have a shared writable map.
     pub(crate) fn mappable(&self) -> Vec<Inode> {
         self.inodes.mappable()
+    }
+
+    /// Returns whether the mount has this file below open for writing.
+    pub(crate) fn has_writer(&self, inode: Inode) -> bool {
+        self.inodes.has_writer(inode)
+    }
+
+    /// Returns the paths of the files that the command still writes, although they were removed below the mount.
+    pub(crate) fn displaced(&self, is_listed: impl Fn(Inode) -> bool) -> Vec<PathBuf> {
+        self.inodes.displaced(is_listed)
+    }
+
+    /// Lets the command see a change that was made below the mount, once it opens the file again.
+    pub(crate) fn refresh(&self, inode: Inode) {
+        if let Some((kernel, id)) = self.kernel.as_ref().zip(self.inodes.set_outdated(inode)) {
+            // A negative offset drops only the attributes. Dropping pages or names could wait for the serving threads.
+            let _ = kernel.inval_inode(INodeNo(id), -1, 0);
+        }
     }
 
     /// Waits until a serving thread has panicked, or the mount has been aborted, unmounted or closed.

@@ -19,6 +19,8 @@ use crate::files::tree::{Accounts, Attributes, Found, modified};
 pub(super) struct Node {
     /// Its names, in the order of a walk.
     pub(super) paths: Vec<PathBuf>,
+    /// The number of its names in the whole file system.
+    pub(super) links: usize,
     pub(super) stamp: FileStamp,
     pub(super) modified: Timespec,
     pub(super) attributes: Attributes,
@@ -56,7 +58,23 @@ impl Node {
 
     fn new(stat: &Stat, attributes: Attributes, body: Body) -> Self {
         let (stamp, modified) = (FileStamp::of(stat), modified(stat));
-        Self { paths: Vec::new(), stamp, modified, attributes, body, extents: Vec::new() }
+        Self {
+            paths: Vec::new(),
+            links: stat.st_nlink as usize,
+            stamp,
+            modified,
+            attributes,
+            body,
+            extents: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self.body, Body::File { .. })
+    }
+
+    pub(super) fn has_unlisted_names(&self) -> bool {
+        self.is_file() && self.links > self.paths.len()
     }
 
     pub(super) fn add_path(&mut self, path: &Path) {

@@ -3,6 +3,9 @@
 //! This process serves the mount, so it must not use the state's path meanwhile: a thread that waits for the mount would
 //! outlast even SIGKILL. It reads the files below through a descriptor. Between two runs, each cut scans the directory.
 
+mod bypasses;
+
+use std::convert::Infallible;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +18,7 @@ use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
 use cairn_client::files::tree::open_root;
 use cairn_client::protocol::api::Error;
-use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::protocol::fault::{Cause, Fault, FileFault};
 use cairn_client::requests::load::NewestVersion;
 use cairn_client::requests::save::{SaveOptions, SaveOutcome};
 use cairn_store::digest::Digest;
@@ -27,6 +30,11 @@ use super::staged::{Content, Staged};
 use super::{StateReader, blocking, lock};
 use crate::agent::mount::{Fsyncs, Mount, copy_up_links};
 use crate::agent::process::flusher::Flusher;
+use bypasses::Bypasses;
+
+/// Interval of the audits, and the number of entries that each checks. They take about a millisecond.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
+const AUDITED_MAX: usize = 512;
 
 /// A state whose command runs on a mount.
 pub(crate) struct MountedState {
@@ -39,6 +47,7 @@ pub(crate) struct MountedState {
     /// Locked before the reader's series.
     cuts: Mutex<Cuts>,
     flusher: Mutex<Flusher>,
+    bypasses: Bypasses,
     /// Whether the last save has failed. The command is not slowed for a cluster that does not reply.
     has_failed: AtomicBool,
     /// Whether an unmount is waiting for `cuts`.
@@ -50,6 +59,8 @@ struct Cuts {
     listing: Option<Listing>,
     /// The cut of the last pause, until it is staged.
     taken: Option<Staged>,
+    /// Whether the next cut must be compared with the newest version, because a bypass may have gone unnoticed.
+    needs_comparison: bool,
 }
 
 /// A save for which the command may be slowed, until this is dropped.
@@ -70,6 +81,7 @@ impl MountedState {
             mount: Mutex::default(),
             cuts: Mutex::default(),
             flusher: Mutex::default(),
+            bypasses: Bypasses::default(),
             has_failed: AtomicBool::default(),
             is_closing: AtomicBool::default(),
         }
@@ -82,7 +94,7 @@ impl MountedState {
 
     /// Returns a file that another process has changed or holds open for writing below the mount, relative to the state.
     pub(crate) fn bypass(&self) -> Option<String> {
-        None
+        self.bypasses.recent()
     }
 
     /// Returns the numbers of changes and of fsyncs so far. `None` without `--sync`.
@@ -104,11 +116,12 @@ impl MountedState {
                 .map_err(|error| FileFault::new("mount", path, &error))?;
             let mut cuts = lock(&state.cuts);
             let listing = state.listing(&mut cuts)?;
+            let watch = listing.watch();
             drop(state.tracker.freeze(listing)?);
             if let Some(series) = loaded.and_then(|loaded| Series::of_loaded(&loaded, listing)) {
                 *lock(&state.reader.series) = series;
             }
-            let mount = Mount::new(path, state.open()?, Arc::clone(&state.tracker), state.fsyncs.clone())?;
+            let mount = Mount::new(path, state.open()?, Arc::clone(&state.tracker), watch, state.fsyncs.clone())?;
             *lock(&state.mount) = Some(Arc::new(mount));
             Ok(())
         });
@@ -128,6 +141,9 @@ impl MountedState {
             state.discard_cut(&mut cuts);
             // The recorded changes must not excuse later ones. Without a listing, all files count as changed.
             cuts.listing.take_if(|listing| state.tracker.freeze(listing).is_err());
+            cuts.needs_comparison |=
+                cuts.listing.as_ref().is_some_and(|listing| state.bypasses.may_be_missed(listing));
+            cuts.listing.iter_mut().for_each(Listing::unwatch);
         });
         unmounted.await.is_ok()
     }
@@ -136,11 +152,40 @@ impl MountedState {
     pub(crate) async fn look(self: &Arc<Self>) -> Look {
         let state = Arc::clone(self);
         let flushed = blocking(move |_| {
-            lock(&state.cuts).listing.iter_mut().for_each(|listing| state.tracker.audit(listing));
+            if let Some(failure) = state.watch_failure() {
+                state.reader.warn(&[failure]);
+                state.audit(usize::MAX);
+            }
             state.flush().inspect_err(|fault| state.reader.warn(&[fault.to_string()]))
         });
         let sure = matches!(flushed.await, Ok(Ok(())));
         Look::new(Print { file: 0, content: self.tracker.change_count(), sure }, Writer::Open)
+    }
+
+    /// Returns a warning if only audits can find a bypass. Each look then audits all entries.
+    fn watch_failure(&self) -> Option<String> {
+        let cause = Cause(lock(&self.cuts).listing.as_ref()?.watch_failure()?).to_string();
+        Some(format!("cannot watch the files below the mount (fanotify: {cause}): checking their times instead"))
+    }
+
+    /// Audits the files below the mount, whatever the interval of the saves is.
+    pub(crate) async fn keep_auditing(self: &Arc<Self>) -> Infallible {
+        loop {
+            tokio::time::sleep(AUDIT_INTERVAL).await;
+            let state = Arc::clone(self);
+            let _ = blocking(move |_| state.audit(AUDITED_MAX)).await;
+        }
+    }
+
+    fn audit(&self, count: usize) {
+        let mut cuts = lock(&self.cuts);
+        let Some((mount, listing)) = self.active().zip(cuts.listing.as_mut()) else { return };
+        self.tracker.audit(listing, count, |inode| mount.has_writer(inode));
+        if listing.suspects_bypass() {
+            // The next cut repeats a failed update, and reports its error.
+            drop(self.tracker.freeze(listing));
+        }
+        self.bypasses.handle(&self.reader, &mount, listing);
     }
 
     /// Takes a cut during a pause. Without a pause, the cut is left to [`MountedState::stage`].
@@ -235,8 +280,11 @@ impl MountedState {
         newest: impl Future<Output = Option<NewestVersion>>,
         is_cancelled: &Limit<'_>,
     ) -> Result<(), Fault> {
-        lock(&self.reader.series)
-            .find_parent(&self.tracker, self.listing(cuts)?, newest, &|| self.must_stop(is_cancelled))
+        let mut series = lock(&self.reader.series);
+        if std::mem::take(&mut cuts.needs_comparison) {
+            series.verify_next();
+        }
+        series.find_parent(&self.tracker, self.listing(cuts)?, newest, &|| self.must_stop(is_cancelled))
     }
 
     fn must_stop(&self, is_cancelled: &Limit<'_>) -> bool {
@@ -245,7 +293,12 @@ impl MountedState {
 
     fn take_cut(&self, cuts: &mut Cuts) -> Result<Staged, Fault> {
         self.discard_cut(cuts);
-        lock(&self.reader.series).cut(&self.tracker, self.listing(cuts)?, &self.reader.setup.spool)
+        let listing = self.listing(cuts)?;
+        let staged = lock(&self.reader.series).cut(&self.tracker, listing, &self.reader.setup.spool)?;
+        if let Some(mount) = self.active() {
+            self.bypasses.handle(&self.reader, &mount, listing);
+        }
+        Ok(staged)
     }
 
     fn discard_cut(&self, cuts: &mut Cuts) {

@@ -78,6 +78,11 @@ impl Series {
         self.versions = self.versions.take().or_else(|| index.map(|index| Versions::new(Some(index))));
     }
 
+    /// Makes the next cut be compared with the bytes of the newest version.
+    pub(super) fn verify_next(&mut self) {
+        self.parent = Parent::Unread;
+    }
+
     /// Returns whether the state is saved in a form that takes patches.
     pub(super) fn is_begun(&self) -> bool {
         self.versions.is_some()

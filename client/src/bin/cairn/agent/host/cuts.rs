@@ -168,9 +168,13 @@ impl<W: Workload> StateMount for LinuxHost<'_, W> {
     }
 
     async fn until_mount_breaks(&self) {
-        match self.mounted.as_ref().and_then(|mounted| mounted.active()) {
-            Some(mount) => mount.until_broken().await,
-            None => pending().await,
+        let Some((mounted, mount)) = self.mounted.as_ref().and_then(|mounted| Some((mounted, mounted.active()?)))
+        else {
+            return pending().await;
+        };
+        tokio::select! {
+            () = mount.until_broken() => {}
+            never = mounted.keep_auditing() => match never {},
         }
     }
 

@@ -4,7 +4,7 @@
 //! checked against its inode number. A file that loses its last name keeps a descriptor until the kernel forgets it.
 //! It stays usable that way, and the file system below cannot give its number to another file.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{File, Metadata};
 use std::io::Result;
 use std::os::unix::fs::MetadataExt;
@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use cairn_client::agent::cut::Inode;
-use rustix::fs::{AtFlags, RenameFlags, renameat_with, unlinkat};
+use rustix::fs::{AtFlags, RenameFlags, renameat_with, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::deletions::Deletions;
-use super::descriptors::{Access, Descriptors, open_entry, reopen};
+use super::descriptors::{Access, Descriptors, Slot, open_entry, reopen};
 use super::nodes::{Id, Name, Nodes, ROOT};
 use super::{caller, lock, locks, wait_until};
 
@@ -37,6 +37,8 @@ struct State {
     descriptors: Descriptors,
     /// Number of open files of the application, for each node and access.
     open: HashMap<(Id, Access), u64>,
+    /// The nodes that have changed below since the kernel cached their pages.
+    outdated: HashSet<Id>,
 }
 
 /// An entry that is about to be removed or renamed.
@@ -56,7 +58,7 @@ impl Inodes {
         let nodes = Nodes::new(inode_of(&root.metadata()?));
         let mut descriptors = Descriptors::new(limit);
         descriptors.insert(ROOT, Access::Path, root);
-        let state = Mutex::new(State { nodes, descriptors, open: HashMap::new() });
+        let state = Mutex::new(State { nodes, descriptors, open: HashMap::new(), outdated: HashSet::new() });
         Ok(Self { naming: RwLock::default(), state, deletions: Deletions::default() })
     }
 
@@ -64,8 +66,11 @@ impl Inodes {
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
-        let State { nodes, descriptors, open } = &mut *state;
+        let State { nodes, descriptors, open, outdated } = &mut *state;
         let removed = nodes.take_removed();
+        for id in &removed {
+            outdated.remove(id);
+        }
         let mut surplus: Vec<_> = removed.iter().filter_map(|id| descriptors.remove(*id)).collect();
         surplus.extend(descriptors.evict(|id, file| {
             nodes.name(id).is_some() && accesses(open, id).all(|access| is_permitted(file, access))
@@ -162,20 +167,22 @@ impl Inodes {
         if lock(&self.state).descriptors.is_full() { Err(Errno::NFILE.into()) } else { Ok(()) }
     }
 
-    /// Counts an open file of the application.
+    /// Counts an open file of the application, and locks the file below for a writer.
     pub(super) fn open(&self, id: Id, access: Access) -> Result<()> {
-        // Counting comes first, or a concurrent release could close the locked descriptor.
+        if self.file(id, access)?.metadata()?.nlink() == 0 {
+            let _naming = self.naming.read().unwrap_or_else(PoisonError::into_inner);
+            if self.path(id).is_some() {
+                // It was deleted or replaced below the mount. After this error, the kernel looks its name up again.
+                return Err(Errno::STALE.into());
+            }
+        }
+        // Counting precedes locking, or a concurrent release could close the locked descriptor.
         *lock(&self.state).open.entry((id, access)).or_default() += 1;
-        self.admit(id, access).inspect_err(|_| self.release(id, access))
-    }
-
-    /// Opens the file below, and locks it for a writer.
-    fn admit(&self, id: Id, access: Access) -> Result<()> {
-        self.file(id, access)?;
         let acquire = || self.file(id, access).is_ok_and(|file| locks::acquire(&file));
         if access.writes() && !wait_until(LOCK_TIMEOUT, acquire) {
             let path = self.path(id).unwrap_or_default();
             tracing::warn!(?path, "refused to open a file that a process has locked below the mount");
+            self.release(id, access);
             return Err(Errno::BUSY.into());
         }
         Ok(())
@@ -188,8 +195,7 @@ impl Inodes {
                 state.open.insert((id, access), count - 1);
             }
             self.note_if_deleted(state, Some(id));
-            let is_unused = accesses(&state.open, id).next().is_none() && state.nodes.name(id).is_some();
-            is_unused.then(|| state.descriptors.remove(id))
+            state.remove_if_unused(id)
         });
     }
 
@@ -208,6 +214,48 @@ impl Inodes {
         let state = lock(&self.state);
         let open = state.open.keys().filter(|(_, access)| *access == Access::ReadWrite);
         open.filter_map(|(id, _)| state.nodes.inode(*id)).collect()
+    }
+
+    /// Returns whether this process has the file below open for writing.
+    pub(super) fn has_writer(&self, inode: Inode) -> bool {
+        let mut state = lock(&self.state);
+        state.nodes.find(inode).is_some_and(|id| state.descriptors.get(id, Access::Write).is_some())
+    }
+
+    /// Records that an inode has changed below, and may have lost its name. Returns its id if the kernel knows it.
+    pub(super) fn set_outdated(&self, inode: Inode) -> Option<Id> {
+        let mut state = lock(&self.state);
+        let id = state.nodes.find(inode)?;
+        state.outdated.insert(id);
+        let unused = state.remove_if_unused(id);
+        drop(state);
+        drop(unused);
+        Some(id)
+    }
+
+    /// Returns whether the node has changed below since the last call.
+    pub(super) fn take_outdated(&self, id: Id) -> bool {
+        lock(&self.state).outdated.remove(&id)
+    }
+
+    /// Returns the paths at which the application has a file open for writing that is no longer there, because another
+    /// process has removed or replaced it below. Skips the files for which `is_listed` holds.
+    pub(super) fn displaced(&self, is_listed: impl Fn(Inode) -> bool) -> Vec<PathBuf> {
+        let _naming = self.naming.read().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
+        let Some(root) = state.descriptors.get(ROOT, Access::Path) else { return Vec::new() };
+        let written = state.open.keys().filter(|(_, access)| access.writes());
+        let unlisted: Vec<_> = written
+            .filter_map(|(id, _)| {
+                Some((state.nodes.inode(*id).filter(|inode| !is_listed(*inode))?, state.nodes.path(*id)?))
+            })
+            .collect();
+        drop(state);
+        let is_displaced = |(inode, path): &(Inode, PathBuf)| match statat(&root, path, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(stat) => (stat.st_dev, stat.st_ino) != *inode,
+            Err(error) => matches!(error, Errno::NOENT | Errno::NOTDIR),
+        };
+        unlisted.into_iter().filter(is_displaced).map(|(_, path)| path).collect()
     }
 
     /// Removes an entry below and in the table.
@@ -265,6 +313,12 @@ impl Inodes {
 }
 
 impl State {
+    /// Removes the descriptors of a node that the application has not open, and that can be found again by its name.
+    fn remove_if_unused(&mut self, id: Id) -> Option<Slot> {
+        let is_unused = accesses(&self.open, id).next().is_none() && self.nodes.name(id).is_some();
+        is_unused.then(|| self.descriptors.remove(id))?
+    }
+
     fn cache(&mut self, id: Id, access: Access, file: Arc<File>) {
         if self.nodes.inode(id).is_some() {
             self.descriptors.insert(id, access, file);

@@ -14,6 +14,8 @@ use super::nodes::{Id, ROOT};
 
 /// Time for which the kernel caches names and attributes. It sees all changes, so it need not ask again.
 const CACHE_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// Time for which it caches a missing name, which a process below the mount may create.
+const MISSING_CACHE_TIME: Duration = Duration::from_secs(1);
 /// An id is never reused while the kernel knows it, so one generation suffices.
 const GENERATION: Generation = Generation(0);
 
@@ -64,7 +66,7 @@ pub(super) fn missing(reply: ReplyEntry) {
         blksize: 0,
         flags: 0,
     };
-    reply.entry(&CACHE_TIME, &attributes, GENERATION);
+    reply.entry(&MISSING_CACHE_TIME, &attributes, GENERATION);
 }
 
 pub(super) fn created(reply: ReplyCreate, flags: FopenFlags, result: Result<(Id, Metadata)>) {

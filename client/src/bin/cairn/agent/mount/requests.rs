@@ -264,6 +264,9 @@ impl Filesystem for Requests {
 
     fn open(&self, _: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         match self.gate.run(|| self.inodes.open(id.0, access(flags))) {
+            Ok(()) if self.inodes.take_outdated(id.0) => {
+                reply.opened(FileHandle(0), caching(flags) - FopenFlags::FOPEN_KEEP_CACHE);
+            }
             Ok(()) => reply.opened(FileHandle(0), caching(flags)),
             Err(error) => reply.error(error),
         }

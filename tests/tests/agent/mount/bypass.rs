@@ -1,0 +1,79 @@
+//! Processes that reach the files below the mount.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::process::Command;
+
+use cairn_tests::Run;
+use cairn_tests::wait::until;
+
+use super::{Machine, SYNC, until_logged};
+
+/// The state directory, opened before the agent has covered it.
+struct Below(File);
+
+impl Below {
+    fn open(machine: &Machine) -> Self {
+        fs::create_dir(&machine.state).unwrap();
+        Self(File::open(&machine.state).unwrap())
+    }
+
+    #[track_caller]
+    fn execute(&self, script: &str) {
+        let path = PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()));
+        Run::of(Command::new("sh").args(["-ec", script]).current_dir(path)).expect(0);
+    }
+}
+
+#[test]
+fn changes_below_are_in_the_version_of_the_next_fsync_and_fail_health() {
+    let Some((cluster, machine)) = Machine::apart(3) else { return };
+    let below = Below::open(&machine);
+    below.execute("yes | head -c 20000 > linked; ln linked ../link");
+    let agent = machine.start(&cluster, SYNC);
+    machine.execute(&agent, "mkdir dir; cp linked dir/both; echo old | tee conf gone edited; sync .");
+    let health = || Run::of(&mut cluster.command("n2", ["cluster", "health"]));
+    until("the cluster is healthy", || (health().code == 0).then_some(()));
+
+    // The command's own writes to other pages excuse the new times of these two files.
+    machine.execute(&agent, "echo own | tee -a dir/both linked");
+    below.execute("echo other 1<> dir/both; echo other 1<> ../link");
+    below.execute("sed -i s/old/new/ conf; echo new 1<> edited; rm gone; mkdir made; echo new > made/file");
+    machine.execute(&agent, "sync .");
+    machine.load(&cluster).unwrap();
+    below.execute("diff -r . ../../loaded");
+
+    machine.execute(&agent, "grep -x new conf; grep -x new edited; grep -x new made/file");
+    until_logged(&agent, "below the mount");
+    until("health fails", || (health().code != 0).then_some(()));
+    machine.stop(agent);
+}
+
+#[test]
+fn readers_and_excluded_files_are_no_bypass() {
+    let Some((cluster, machine)) = Machine::shared("no-bypass") else { return };
+    let below = Below::open(&machine);
+    let agent = machine.start(&cluster, &[SYNC, &["--exclude", "log"]].concat());
+    machine.execute(&agent, "echo one > data; sync data; exec 3>> data 4>> log; sleep 600 &");
+    below.execute("cat data; true 3<> data; echo line >> log; rm log; ! flock --nonblock data true");
+    machine.execute(&agent, "echo two > data; sync data");
+    assert_eq!(machine.saved(&cluster, "data"), "two\n");
+    assert!(!agent.all().iter().any(|line| line.to_string().contains("another process")));
+}
+
+#[test]
+fn removal_of_a_file_in_use_confirms_no_fsync_and_keeps_the_synced_version() {
+    let Some((cluster, machine)) = Machine::shared("displaced") else { return };
+    let below = Below::open(&machine);
+    let agent = machine.start(&cluster, SYNC);
+    machine.begin(
+        "exec 3>> wal; printf one >&3; sync wal; echo synced; until [ -e ../removed ]; do sleep 0.01; done
+         printf two | dd conv=fsync >&3; echo acknowledged",
+    );
+    agent.until_output("synced");
+    below.execute("rm wal; touch ../removed");
+    let run = agent.end().expect(1);
+    assert!(!run.text().contains("acknowledged") && run.stderr.contains("has removed"), "{run:?}");
+    assert_eq!(machine.saved(&cluster, "wal"), "one");
+}
