@@ -113,14 +113,24 @@ impl Tracker {
     }
 
     /// Checks the next `count` entries for changes that have bypassed the mount. The next cut has those.
-    pub fn audit(&self, listing: &mut Listing, count: usize, is_open_in_mount: impl Fn(Inode) -> bool) {
+    ///
+    /// # Errors
+    /// The disk has lost a write to one of them.
+    pub fn audit(
+        &self,
+        listing: &mut Listing,
+        count: usize,
+        is_open_in_mount: impl Fn(Inode) -> bool,
+    ) -> io::Result<()> {
         listing.audit_held(is_open_in_mount);
         for (path, inode) in listing.next_audited(count) {
             listing.audit(&path, inode, || lock(&self.backlog).changes.has(inode));
+            listing.check_recent_write(&path, inode)?;
         }
         if listing.has_stale() {
             lock(&self.backlog).count += 1;
         }
+        Ok(())
     }
 
     /// Completes the file of [`Frozen::begin_copy`], while the program runs.

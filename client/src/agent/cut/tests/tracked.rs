@@ -22,7 +22,7 @@ impl Tracked {
     }
 
     fn audit(&mut self) {
-        self.tracker.audit(&mut self.listing, usize::MAX, |_| false);
+        self.tracker.audit(&mut self.listing, usize::MAX, |_| false).unwrap();
     }
 
     fn bypassed(&mut self) -> Option<String> {

@@ -14,9 +14,11 @@ use std::ops::{Bound, ControlFlow};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use cairn_store::disk::take_write_error;
 use rangemap::RangeSet;
-use rustix::fs::{FileType, fstat, syncfs};
+use rustix::fs::{FileType, fstat, fstatfs, syncfs};
 
 use super::changes::{Changes, WHOLE};
 use crate::agent::cut::source::{ENTRIES_MAX, Source};
@@ -31,6 +33,9 @@ use bypass::Outside;
 use node::Node;
 
 pub use bypass::Bypass;
+
+/// Time after a change by which the kernel has written it back. It begins after 30 s by default.
+const WRITE_BACK_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The entries of a directory.
 #[derive(Debug)]
@@ -47,6 +52,8 @@ pub struct Listing {
     revision: Revision,
     /// The inodes that have changed since [`Listing::sync`], up to one more than are synced alone.
     unsynced: HashSet<Inode>,
+    /// The files that have changed since that call or [`Listing::check_writes`].
+    unchecked: HashSet<Inode>,
     outside: Outside,
     accounts: Accounts,
     warnings: Warnings,
@@ -76,6 +83,7 @@ impl Listing {
             recorded: HashSet::new(),
             revision: Revision { is_whole: true, ..Revision::default() },
             unsynced: HashSet::new(),
+            unchecked: HashSet::new(),
             outside: Outside::default(),
             accounts: Accounts::default(),
             warnings: Warnings::default(),
@@ -115,6 +123,7 @@ impl Listing {
     pub(in crate::agent::cut) fn set_bytes_saved(&mut self) {
         self.revision.bytes.clear();
         self.unsynced.clear();
+        self.unchecked = HashSet::new();
     }
 
     pub(in crate::agent::cut) fn entries(&self) -> Vec<Placed<FileKey>> {
@@ -156,6 +165,7 @@ impl Listing {
         for inode in &self.revision.inodes {
             if self.nodes.get(inode).is_some_and(|node| node.paths.is_empty()) {
                 self.nodes.remove(inode);
+                self.unchecked.remove(inode);
                 self.revision.bytes.remove(inode);
             }
         }
@@ -288,6 +298,7 @@ impl Listing {
 
     fn set_node(&mut self, node: Node) {
         let inode = node.stamp.inode;
+        self.unchecked.extend(node.is_file().then_some(inode));
         let paths = self.nodes.remove(&inode).map(|node| node.paths).unwrap_or_default();
         self.nodes.insert(inode, Node { paths, ..node });
         self.recorded.remove(&inode);
@@ -325,7 +336,28 @@ impl Listing {
             syncfs(&self.root)?;
         }
         self.unsynced.clear();
+        self.unchecked = HashSet::new();
         Ok(())
+    }
+
+    /// Fails if the disk has lost a write to a changed file, so that a cut may have read other bytes. Unlike
+    /// [`Listing::sync`], it does not wait for the disk, except on overlayfs, which passes errors only to an fsync.
+    pub fn check_writes(&mut self) -> io::Result<()> {
+        let is_overlay = fstatfs(&self.root)?.f_type == libc::OVERLAYFS_SUPER_MAGIC;
+        let check = if is_overlay { File::sync_data } else { take_write_error };
+        // A file that the program has renamed since the cut is checked at its new path, after the next one.
+        let changed = std::mem::take(&mut self.unchecked);
+        changed.into_iter().filter_map(|inode| self.open(self.path_of(inode)?).ok()).try_for_each(|file| check(&file))
+    }
+
+    /// Fails if the disk has lost a recent write to this file. The kernel forgets the error with the cached inode.
+    pub(super) fn check_recent_write(&self, path: &Path, inode: Inode) -> io::Result<()> {
+        let is_recent =
+            |node: &Node| node.is_file() && stamp::now().saturating_sub(node.stamp.changed) < WRITE_BACK_MAX;
+        match self.nodes.get(&inode).is_some_and(is_recent).then(|| self.open(path)) {
+            Some(Ok(file)) => take_write_error(&file),
+            _ => Ok(()),
+        }
     }
 
     /// Opens an entry, unless another inode has replaced the listed one.

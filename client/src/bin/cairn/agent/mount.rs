@@ -69,7 +69,7 @@ use self::gate::Gate;
 use self::inodes::Inodes;
 pub(crate) use self::overlay::copy_up_links;
 use self::passthrough::Passthrough;
-use self::requests::Requests;
+use self::requests::{OnWriteError, Requests};
 pub(crate) use self::service::run as serve;
 
 /// Number of serving threads. Two remain for other requests while the disk is slow to sync. `fuser` allocates a
@@ -106,6 +106,7 @@ impl Mount {
         tracker: Arc<Tracker>,
         watch: Option<Arc<Watch>>,
         fsyncs: Option<Arc<Fsyncs>>,
+        on_write_error: OnWriteError,
     ) -> Result<Self, FileFault> {
         let fault = |error: io::Error| FileFault::new("mount", path, &error);
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
@@ -116,15 +117,16 @@ impl Mount {
         let (attachment, device) = Attachment::new(path, &below)?;
         let mut mount =
             Self { attachment, gate: Arc::default(), inodes, fsyncs, kernel: None, stop, closed: Once::new() };
-        mount.serve(device, tracker).and_then(|()| mount.watch(watch)).map_err(fault)?;
+        mount.serve(device, tracker, on_write_error).and_then(|()| mount.watch(watch)).map_err(fault)?;
         Ok(mount)
     }
 
-    fn serve(&mut self, device: OwnedFd, tracker: Arc<Tracker>) -> io::Result<()> {
+    fn serve(&mut self, device: OwnedFd, tracker: Arc<Tracker>, on_write_error: OnWriteError) -> io::Result<()> {
         #[cfg(target_env = "gnu")]
         allocator::map_large_buffers();
         let files = Passthrough::new(self.inodes.clone(), tracker);
-        let requests = Requests::new(self.gate.clone(), self.inodes.clone(), files, self.fsyncs.clone());
+        let requests =
+            Requests::new(self.gate.clone(), self.inodes.clone(), files, self.fsyncs.clone(), on_write_error);
         let mut config = Config::default();
         config.n_threads = Some(THREADS);
         // The kernel decides which users have access.

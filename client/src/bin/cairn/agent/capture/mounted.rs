@@ -121,7 +121,16 @@ impl MountedState {
             if let Some(series) = loaded.and_then(|loaded| Series::of_loaded(&loaded, listing)) {
                 *lock(&state.reader.series) = series;
             }
-            let mount = Mount::new(path, state.open()?, Arc::clone(&state.tracker), watch, state.fsyncs.clone())?;
+            let damage = state.reader.setup.damage.clone();
+            let on_write_error = Arc::new(move |error: &_| drop(damage.report(error)));
+            let mount = Mount::new(
+                path,
+                state.open()?,
+                Arc::clone(&state.tracker),
+                watch,
+                state.fsyncs.clone(),
+                on_write_error,
+            )?;
             *lock(&state.mount) = Some(Arc::new(mount));
             Ok(())
         });
@@ -180,7 +189,9 @@ impl MountedState {
     fn audit(&self, count: usize) {
         let mut cuts = lock(&self.cuts);
         let Some((mount, listing)) = self.active().zip(cuts.listing.as_mut()) else { return };
-        self.tracker.audit(listing, count, |inode| mount.has_writer(inode));
+        if let Err(error) = self.tracker.audit(listing, count, |inode| mount.has_writer(inode)) {
+            self.reader.setup.damage.report(&error);
+        }
         if listing.suspects_bypass() {
             // The next cut repeats a failed update, and reports its error.
             drop(self.tracker.freeze(listing));
@@ -245,8 +256,9 @@ impl MountedState {
                     .map_err(|error| FileFault::new("copy", path, &error))?;
             }
             let is_volatile = state.fsyncs.is_some() && state.active().is_some();
-            if let Some(listing) = cuts.listing.as_mut().filter(|_| !is_volatile) {
-                listing.sync().map_err(|error| state.reader.setup.damage.report(&error))?;
+            if let Some(listing) = cuts.listing.as_mut() {
+                let checked = if is_volatile { listing.check_writes() } else { listing.sync() };
+                checked.map_err(|error| state.reader.setup.damage.report(&error))?;
             }
             state.reader.warn(&staged.warnings);
             Ok(staged)

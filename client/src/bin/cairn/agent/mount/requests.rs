@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use cairn_store::disk::take_write_error;
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
     KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
@@ -41,6 +42,9 @@ const FEATURES: InitFlags = InitFlags::FUSE_DONT_MASK
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
 
+/// Receives the errors after which the files below may lack a write that has already succeeded.
+pub(crate) type OnWriteError = Arc<dyn Fn(&io::Error) + Send + Sync>;
+
 /// The handler of one mount's requests.
 pub(super) struct Requests {
     gate: Arc<Gate>,
@@ -49,11 +53,26 @@ pub(super) struct Requests {
     listings: Listings,
     fsyncs: Option<Arc<Fsyncs>>,
     disk_syncs: DiskSyncs,
+    on_write_error: OnWriteError,
 }
 
 impl Requests {
-    pub(super) fn new(gate: Arc<Gate>, inodes: Arc<Inodes>, files: Passthrough, fsyncs: Option<Arc<Fsyncs>>) -> Self {
-        Self { gate, inodes, files, listings: Listings::default(), fsyncs, disk_syncs: DiskSyncs::default() }
+    pub(super) fn new(
+        gate: Arc<Gate>,
+        inodes: Arc<Inodes>,
+        files: Passthrough,
+        fsyncs: Option<Arc<Fsyncs>>,
+        on_write_error: OnWriteError,
+    ) -> Self {
+        Self {
+            gate,
+            inodes,
+            files,
+            listings: Listings::default(),
+            fsyncs,
+            disk_syncs: DiskSyncs::default(),
+            on_write_error,
+        }
     }
 
     fn inspect<T>(&self, id: INodeNo, read: impl FnOnce(&File) -> io::Result<T>) -> Result<T, Errno> {
@@ -85,9 +104,10 @@ impl Requests {
         }
         let gate = self.gate.clone();
         let inodes = self.inodes.clone();
+        let on_write_error = self.on_write_error.clone();
         self.disk_syncs.run(move || {
             let file = gate.run(|| opened(&inodes, id));
-            replies::empty(reply, file.and_then(|file| Ok(sync(&file)?)));
+            replies::empty(reply, file.and_then(|file| Ok(sync(&file).inspect_err(&*on_write_error)?)));
         });
     }
 }
@@ -300,7 +320,13 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        replies::data(reply, self.gate.run(|| reads::bytes(&*self.inodes.file(id.0, Access::Read)?, offset, size)));
+        let read = || {
+            let file = self.inodes.file(id.0, Access::Read)?;
+            let bytes = reads::bytes(&file, offset, size)?;
+            // After a failed write-back, a read can succeed with other bytes than were written.
+            take_write_error(&file).inspect_err(&*self.on_write_error).map(|()| bytes)
+        };
+        replies::data(reply, self.gate.run(read));
     }
 
     fn write(
@@ -316,7 +342,7 @@ impl Filesystem for Requests {
         reply: ReplyWrite,
     ) {
         let result = if flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            self.gate.run_writeback(|| self.files.write_back(id.0, offset, data))
+            self.gate.run_writeback(|| self.files.write_back(id.0, offset, data).inspect_err(&*self.on_write_error))
         } else {
             let caller = Caller::of(request).keeping_set_id(!flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID));
             self.gate.run(|| self.files.write(caller, id.0, offset, data))
