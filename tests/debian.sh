@@ -40,6 +40,26 @@ eventually() {
     "$@"
 }
 
+# `exits CODE COMMAND…` succeeds if the command exits with that code.
+exits() {
+    local code=0
+    "${@:2}" || code=$?
+    [ $code = "$1" ]
+}
+
+# `check MACHINE FUNCTION [ARGUMENT…]` runs a function of the script on a machine, and shows its trace if it fails.
+check() {
+    local machine=$1 log=$debian/check.log
+    shift
+    if ! debian_run "$machine" bash -c "$(declare -f); set -euxo pipefail; cd /srv; ${*@Q}" < /dev/null > "$log" 2>&1; then
+        cat "$log"
+        debian_run "$machine" journalctl --no-pager --lines 40 --unit 'cairn*' 2> /dev/null || true
+        echo "FAILED $machine: $1"
+        exit 1
+    fi
+    printf 'ok %3d s  %s: %s\n' $SECONDS "$machine" "$1"
+}
+
 # `debian_create NAME [PACKAGE…]` installs the host's release of Debian from the host's mirror.
 debian_create() {
     local name=$1 release mirror

@@ -11,27 +11,7 @@ cd "$(dirname "$0")/.."
 . tests/need.sh
 . tests/debian.sh
 
-# `check MACHINE FUNCTION [ARGUMENT…]` runs a function of this file on a machine, and shows its trace if it fails.
-check() {
-    local machine=$1 log=$debian/check.log
-    shift
-    if ! debian_run "$machine" bash -c "$(declare -f); set -euxo pipefail; cd /srv; ${*@Q}" < /dev/null > "$log" 2>&1; then
-        cat "$log"
-        debian_run "$machine" journalctl --no-pager --lines 40 --unit 'cairn*' 2> /dev/null || true
-        echo "FAILED $machine: $1"
-        exit 1
-    fi
-    printf 'ok %3d s  %s: %s\n' $SECONDS "$machine" "$1"
-}
-
 # The functions below run on the machines. /srv/1 and /srv/2 hold the packages of two releases.
-
-# `exits CODE COMMAND…` succeeds if the command exits with that code.
-exits() {
-    local code=0
-    "${@:2}" || code=$?
-    [ $code = "$1" ]
-}
 
 # `holds NAME TEXT` succeeds if the newest version of a segment is that text.
 holds() {
@@ -157,16 +137,29 @@ END
     exits 1 systemctl is-failed cairn-run@app-logs
 }
 
-mount_needs_its_drop_in() {
+state_is_mounted_on_the_host() {
+    systemctl start cairn-run@app-mounted
+    eventually findmnt --types fuse.cairn /var/lib/cairn-run/app-mounted/state
+    eventually has_whole_cut app/mounted
+    systemctl stop cairn-run@app-mounted
+    exits 1 systemctl is-failed cairn-run@app-mounted
+    exits 1 findmnt --types fuse.cairn
+}
+
+host_sees_the_mount_with_and_without_the_drop_in() {
     [ -c /dev/fuse ] || mknod -m 0666 /dev/fuse c 10 229
     sed 's/app-logs/app-mounted/; s/--replicas/--capture mount &/' /etc/cairn/run/app/logs.env > /etc/cairn/run/app/mounted.env
-    exits 1 systemctl start cairn-run@app-mounted
-    systemctl stop cairn-run@app-mounted
-    eventually journalctl --grep mount.conf
+    state_is_mounted_on_the_host
     install -D -m 0644 -t /etc/systemd/system/cairn-run@app-mounted.service.d /usr/share/cairn/mount.conf
     systemctl daemon-reload
+    state_is_mounted_on_the_host
+}
+
+drop_in_mounts_a_state_that_only_the_unit_sees() {
+    sed -i 's|STATE=.*|STATE=/tmp/state/|' /etc/cairn/run/app/mounted.env
     systemctl start cairn-run@app-mounted
-    eventually has_whole_cut app/mounted
+    eventually grep fuse.cairn "/proc/$(pid_of cairn-run@app-mounted)/mounts"
+    eventually journalctl --grep 'may not see the mount.*another path'
     systemctl stop cairn-run@app-mounted
     exits 1 systemctl is-failed cairn-run@app-mounted
     rm -r /etc/systemd/system/cairn-run@app-mounted.service.d
@@ -320,7 +313,12 @@ check h1 two_commands_start_a_node
 check h1 root_and_the_group_save_and_load_but_others_cannot
 check h1 application_runs_in_its_sandbox_and_reload_saves
 check h1 open_files_are_cut_in_the_sandbox
-if [ -c /dev/fuse ]; then check h1 mount_needs_its_drop_in; else echo "SKIPPED: a mount needs /dev/fuse"; fi
+if [ -c /dev/fuse ]; then
+    check h1 host_sees_the_mount_with_and_without_the_drop_in
+    check h1 drop_in_mounts_a_state_that_only_the_unit_sees
+else
+    echo "SKIPPED: a mount needs /dev/fuse"
+fi
 check h1 deb_update_keeps_everything_and_restarts_nothing
 check h1 needrestart_restarts_nothing
 debian_kill h1
