@@ -152,6 +152,9 @@ impl Inodes {
     pub(super) fn remember(&self, file: File, access: Access, name: Option<Name<'_>>) -> Result<(Id, Metadata)> {
         let metadata = file.metadata()?;
         self.update(|state| {
+            if metadata.is_file() && metadata.nlink() <= 1 {
+                state.retire_unless_named(inode_of(&metadata), name);
+            }
             let id = state.nodes.remember(inode_of(&metadata), name);
             state.cache(id, access, Arc::new(file));
             Ok((id, metadata))
@@ -313,6 +316,17 @@ impl Inodes {
 }
 
 impl State {
+    /// Retires the node of a closed file, unless it has the file's only `name`. Its own name was then removed below the
+    /// mount, and the kernel's cache of that name must not lead to this file.
+    fn retire_unless_named(&mut self, inode: Inode, name: Option<Name<'_>>) {
+        if let Some(id) = self.nodes.find(inode)
+            && self.nodes.name(id).is_some_and(|known| Some(known) != name)
+            && accesses(&self.open, id).next().is_none()
+        {
+            self.nodes.retire(id);
+        }
+    }
+
     /// Removes the descriptors of a node that the application has not open, and that can be found again by its name.
     fn remove_if_unused(&mut self, id: Id) -> Option<Slot> {
         let is_unused = accesses(&self.open, id).next().is_none() && self.nodes.name(id).is_some();
@@ -419,6 +433,16 @@ mod tests {
         fs::rename(root.path().join("dir"), root.path().join("elsewhere")).unwrap();
         symlink("elsewhere", root.path().join("dir")).unwrap();
         assert_eq!(inodes.file(a, Access::Write).unwrap_err().raw_os_error(), Some(libc::ESTALE));
+    }
+
+    #[test]
+    fn a_name_that_is_gone_below_does_not_lead_to_the_next_file_with_its_number() {
+        let (root, inodes, [dir, a, _]) = example();
+        fs::rename(root.path().join("dir/a"), root.path().join("dir/c")).unwrap();
+        let c = inodes.look_up(name(dir, "c")).unwrap().0;
+        assert_eq!(inodes.open(a, Access::Write).unwrap_err().raw_os_error(), Some(libc::ESTALE));
+        inodes.forget(a, 1);
+        assert_eq!((inodes.look_up(name(dir, "c")).unwrap().0, content(&inodes, c)), (c, 'a'));
     }
 
     #[test]

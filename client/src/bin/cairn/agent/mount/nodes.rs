@@ -25,7 +25,8 @@ pub(super) struct Name<'a> {
 }
 
 struct Node {
-    inode: Inode,
+    /// `None` once the node is retired.
+    inode: Option<Inode>,
     /// The kernel's look-ups, plus the known names inside this directory.
     references: u64,
     /// Hard links, with the most recently seen one last.
@@ -38,7 +39,7 @@ pub(super) struct Nodes {
     nodes: HashMap<Id, Node>,
     assigned: HashMap<Inode, Id>,
     next_assigned: Id,
-    /// Nodes that were removed since the last call of [`Self::take_removed`].
+    /// Nodes that were removed or retired since the last call of [`Self::take_removed`].
     removed: Vec<Id>,
 }
 
@@ -46,7 +47,7 @@ impl Nodes {
     pub(super) fn new(root: Inode) -> Self {
         Self {
             device: root.0,
-            nodes: HashMap::from([(ROOT, Node { inode: root, references: 1, names: Vec::new() })]),
+            nodes: HashMap::from([(ROOT, Node { inode: Some(root), references: 1, names: Vec::new() })]),
             assigned: HashMap::from([(root, ROOT)]),
             next_assigned: ASSIGNED_MIN,
             removed: Vec::new(),
@@ -58,7 +59,7 @@ impl Nodes {
     }
 
     pub(super) fn inode(&self, id: Id) -> Option<Inode> {
-        self.nodes.get(&id).map(|node| node.inode)
+        self.nodes.get(&id)?.inode
     }
 
     /// Returns a name of the node. The root and deleted files have none.
@@ -79,7 +80,9 @@ impl Nodes {
     }
 
     fn id(&self, inode: Inode) -> Option<Id> {
-        let is_usable = inode.0 == self.device && (ROOT + 1..ASSIGNED_MIN).contains(&inode.1);
+        let is_usable = inode.0 == self.device
+            && (ROOT + 1..ASSIGNED_MIN).contains(&inode.1)
+            && self.nodes.get(&inode.1).is_none_or(|node| node.inode.is_some());
         self.assigned.get(&inode).copied().or(is_usable.then_some(inode.1))
     }
 
@@ -90,7 +93,7 @@ impl Nodes {
             self.assigned.insert(inode, self.next_assigned);
             self.next_assigned
         });
-        let new = || Node { inode, references: 0, names: Vec::with_capacity(1) };
+        let new = || Node { inode: Some(inode), references: 0, names: Vec::with_capacity(1) };
         self.nodes.entry(id).or_insert_with(new).references += 1;
         if let Some(name) = name {
             self.add_name(id, name);
@@ -123,10 +126,17 @@ impl Nodes {
             node.references = node.references.saturating_sub(count);
             if node.references == 0 && id != ROOT {
                 pending.extend(node.names.iter().map(|(parent, _)| (*parent, 1)));
-                self.assigned.remove(&node.inode);
+                self.retire(id);
                 self.nodes.remove(&id);
-                self.removed.push(id);
             }
+        }
+    }
+
+    /// Separates a node from its inode, which gets another id if the kernel still knows this one.
+    pub(super) fn retire(&mut self, id: Id) {
+        if let Some(inode) = self.nodes.get_mut(&id).and_then(|node| node.inode.take()) {
+            self.assigned.remove(&inode);
+            self.removed.push(id);
         }
     }
 
