@@ -194,7 +194,7 @@ fn file_that_was_open_before_the_mount_counts_as_changed_while_it_stays_open() {
     tracked.save(&[]);
     for _ in 0..2 {
         assert_eq!(tracked.bypassed().as_deref(), Some("a"));
-        tracked.audit();
         assert!(tracked.save(&[]).data_bytes() > 400_000);
+        tracked.tracker.audit(&mut tracked.listing, 0, |_| true).unwrap();
     }
 }

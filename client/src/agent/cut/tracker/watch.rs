@@ -4,7 +4,7 @@
 //! for root, and 5.13 for other users. An event identifies its directory by a handle that only root can open, so it
 //! counts for all entries with its name.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::{CStr, OsStr, OsString};
 use std::fs::File;
 use std::io;
@@ -37,6 +37,8 @@ pub struct Watch {
 #[derive(Debug, Default)]
 pub(super) struct Notices {
     pub(super) names: HashMap<OsString, Evidence>,
+    /// The names among them that a writer has closed.
+    pub(super) closed: HashSet<OsString>,
     /// Whether a directory has changed, or an entry has appeared or disappeared.
     pub(super) needs_scan: bool,
     /// Whether events were dropped, so that anything may have changed.
@@ -111,6 +113,7 @@ impl Notices {
             if mask != libc::FAN_CLOSE_WRITE {
                 *evidence = Evidence::Certain;
             }
+            self.closed.extend((mask & libc::FAN_CLOSE_WRITE != 0).then(|| name.into()));
             self.needs_scan |= mask & (ENTRIES | libc::FAN_ONDIR) != 0;
         }
         Some(())

@@ -37,7 +37,9 @@ pub(super) struct Outside {
     failure: Option<io::Error>,
     /// Whether the next scan precedes the mount, so that every writer is another process.
     pub(super) is_before_mount: bool,
-    /// The files that another process may still have open for writing.
+    /// The files that were reported since the last audit. Their writer may still have them open.
+    suspected: HashSet<Inode>,
+    /// The files on which a lease has shown another writer. It may have mapped them, so each cut reads them.
     held: HashSet<Inode>,
     found: Option<Bypass>,
     /// The first path of the next audit.
@@ -53,6 +55,7 @@ impl Outside {
             self.add(|| found.open());
         }
         if self.is_before_mount && is_file && found.open().is_ok_and(|file| writers::of(file) == Writers::Present) {
+            self.held.insert(stamp::inode(&found.stat));
             self.report(found.relative(), stamp::inode(&found.stat));
         }
     }
@@ -66,7 +69,7 @@ impl Outside {
     }
 
     fn report(&mut self, path: &Path, inode: Inode) {
-        self.held.insert(inode);
+        self.suspected.insert(inode);
         self.found.get_or_insert_with(|| Bypass { path: path.into(), inodes: HashSet::new() }).inodes.insert(inode);
     }
 
@@ -108,7 +111,7 @@ impl Listing {
         self.outside.found.take()
     }
 
-    /// Makes the entries stale that `notices` may concern. Returns whether there are any.
+    /// Makes the entries stale that other processes may have changed. Returns whether `notices` concern any.
     pub(super) fn mark_noticed(&mut self, notices: &Notices) -> bool {
         let noticed = self.noticed(notices);
         for (path, inode, evidence) in &noticed {
@@ -117,7 +120,14 @@ impl Listing {
             {
                 self.outside.report(path, *inode);
             }
+            if path.file_name().is_some_and(|name| notices.closed.contains(name)) && self.outside.held.remove(inode) {
+                self.outside.suspected.insert(*inode);
+            }
             self.distrust(path);
+        }
+        let held = self.outside.held.iter().filter_map(|inode| Some(self.path_of(*inode)?.to_owned()));
+        for path in Vec::from_iter(held) {
+            self.distrust(&path);
         }
         self.stale.extend(notices.needs_scan.then(PathBuf::new));
         !noticed.is_empty() || notices.needs_scan || notices.has_overflowed
@@ -136,8 +146,10 @@ impl Listing {
         if notices.names.is_empty() {
             return Vec::new();
         }
+        let may_be_link = notices.names.keys().any(|name| self.source.selection.includes_file(name.as_ref()));
         let noticed = self.paths.iter().filter_map(|(path, inode)| {
-            let by_link = || self.nodes.get(inode)?.has_unlisted_names().then_some(Evidence::Possible);
+            let by_link =
+                || (may_be_link && self.nodes.get(inode)?.has_unlisted_names()).then_some(Evidence::Possible);
             let evidence = notices.names.get(path.file_name()?).copied().or_else(by_link)?;
             Some((path.clone(), *inode, evidence))
         });
@@ -170,16 +182,24 @@ impl Listing {
         }
     }
 
-    /// Counts the files as changed that another process still has open for writing. A lease cannot show that for a file
-    /// which the mount has open too.
+    /// Finds the files that another process still has open for writing. A lease cannot show that for a file which the
+    /// mount has open too, so the earlier finding stands.
     pub(in crate::agent::cut) fn audit_held(&mut self, is_open_in_mount: impl Fn(Inode) -> bool) {
-        for inode in std::mem::take(&mut self.outside.held) {
-            if let Some(path) = self.path_of(inode).map(Path::to_owned)
+        let held = std::mem::take(&mut self.outside.held);
+        for &inode in std::mem::take(&mut self.outside.suspected).union(&held) {
+            let Some(path) = self.path_of(inode).map(Path::to_owned) else { continue };
+            let was_held = held.contains(&inode);
+            let is_foreign = || was_held || !is_open_in_mount(inode);
+            // The mount may open or close the file during the attempt.
+            let is_held = is_foreign()
                 && self.open(&path).is_ok_and(|file| writers::of(file) == Writers::Present)
-                && !is_open_in_mount(inode)
-            {
-                self.distrust(&path);
+                && is_foreign();
+            if is_held {
+                self.outside.held.insert(inode);
                 self.outside.report(&path, inode);
+            }
+            if is_held || was_held {
+                self.distrust(&path);
             }
         }
     }
