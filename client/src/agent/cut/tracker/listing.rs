@@ -14,7 +14,6 @@ use std::ops::{Bound, ControlFlow};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use cairn_store::disk::take_write_error;
 use rangemap::RangeSet;
@@ -33,9 +32,6 @@ use bypass::Outside;
 use node::Node;
 
 pub use bypass::Bypass;
-
-/// Time after a change by which the kernel has written it back. It begins after 30 s by default.
-const WRITE_BACK_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The entries of a directory.
 #[derive(Debug)]
@@ -345,16 +341,26 @@ impl Listing {
     pub fn check_writes(&mut self) -> io::Result<()> {
         let is_overlay = fstatfs(&self.root)?.f_type == libc::OVERLAYFS_SUPER_MAGIC;
         let check = if is_overlay { File::sync_data } else { take_write_error };
-        // A file that the program has renamed since the cut is checked at its new path, after the next one.
-        let changed = std::mem::take(&mut self.unchecked);
-        changed.into_iter().filter_map(|inode| self.open(self.path_of(inode)?).ok()).try_for_each(|file| check(&file))
+        for path in self.unchecked.iter().filter_map(|inode| self.path_of(*inode)) {
+            match self.open(path) {
+                Ok(file) => check(&file)?,
+                Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => return Err(error),
+                // The program has renamed the file since the cut. The next cut checks it at its new path.
+                Err(_) => {}
+            }
+        }
+        self.unchecked = HashSet::new();
+        Ok(())
+    }
+
+    /// Records that a cut reads unchanged files too, so that [`Listing::check_writes`] covers them.
+    pub fn set_read_whole(&mut self) {
+        self.unchecked.extend(self.nodes.iter().filter(|(_, node)| node.is_recent_file()).map(|(inode, _)| inode));
     }
 
     /// Fails if the disk has lost a recent write to this file. The kernel forgets the error with the cached inode.
     pub(super) fn check_recent_write(&self, path: &Path, inode: Inode) -> io::Result<()> {
-        let is_recent =
-            |node: &Node| node.is_file() && stamp::now().saturating_sub(node.stamp.changed) < WRITE_BACK_MAX;
-        match self.nodes.get(&inode).is_some_and(is_recent).then(|| self.open(path)) {
+        match self.nodes.get(&inode).is_some_and(Node::is_recent_file).then(|| self.open(path)) {
             Some(Ok(file)) => take_write_error(&file),
             _ => Ok(()),
         }

@@ -4,15 +4,19 @@ use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{FileType, Stat, Timespec, fstat};
 
 use crate::agent::cut::content::pages_in;
-use crate::agent::cut::stamp::FileStamp;
+use crate::agent::cut::stamp::{self, FileStamp};
 use crate::agent::cut::version::FileKey;
 use crate::files::tree::extent::{self, Extent};
 use crate::files::tree::image::{Body, Entry, FileData, Placed};
 use crate::files::tree::{Accounts, Attributes, Found, modified};
+
+/// Time after a change by which the kernel has written it back. It begins after 30 s by default.
+const WRITE_BACK_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// A directory, regular file or symbolic link.
 #[derive(Debug)]
@@ -71,6 +75,11 @@ impl Node {
 
     pub(super) fn is_file(&self) -> bool {
         matches!(self.body, Body::File { .. })
+    }
+
+    /// Returns whether this is a file whose write-back may still fail.
+    pub(super) fn is_recent_file(&self) -> bool {
+        self.is_file() && stamp::now().saturating_sub(self.stamp.changed) < WRITE_BACK_MAX
     }
 
     pub(super) fn has_unlisted_names(&self) -> bool {

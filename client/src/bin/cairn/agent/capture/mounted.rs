@@ -7,7 +7,8 @@ mod bypasses;
 
 use std::convert::Infallible;
 use std::fs::File;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -121,8 +122,12 @@ impl MountedState {
             if let Some(series) = loaded.and_then(|loaded| Series::of_loaded(&loaded, listing)) {
                 *lock(&state.reader.series) = series;
             }
-            let damage = state.reader.setup.damage.clone();
-            let on_write_error = Arc::new(move |error: &_| drop(damage.report(error)));
+            let reader = Arc::clone(&state.reader);
+            let on_write_error = Arc::new(move |file: &Path, error: &io::Error| {
+                if reader.setup.state.selection().includes_file(file) {
+                    reader.setup.damage.report(error);
+                }
+            });
             let mount = Mount::new(
                 path,
                 state.open()?,

@@ -127,6 +127,7 @@ impl Series {
     ) -> Result<(), Fault> {
         if matches!(self.parent, Parent::Unread) {
             drop(tracker.freeze(listing)?);
+            listing.set_read_whole();
             let compared = compare_with(newest, self.follow(listing)?, (&*listing, Kind::Tree), is_cancelled);
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
@@ -144,6 +145,9 @@ impl Series {
         let parent = self.next_parent();
         let versions = self.follow(listing)?;
         let (size, patch) = (versions.size(), patch_of(versions, parent));
+        if patch.is_none() {
+            listing.set_read_whole();
+        }
         let content = if patch.as_ref().map_or(size, Patch::data_bytes) <= IN_MEMORY_BYTES_MAX
             && let Ok(bytes) = versions.to_bytes(listing, patch.as_ref())
             && bytes.len() <= BLOCK_BYTES

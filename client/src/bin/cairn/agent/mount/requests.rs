@@ -42,8 +42,8 @@ const FEATURES: InitFlags = InitFlags::FUSE_DONT_MASK
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
 
-/// Receives the errors after which the files below may lack a write that has already succeeded.
-pub(crate) type OnWriteError = Arc<dyn Fn(&io::Error) + Send + Sync>;
+/// Receives the errors after which the file at a relative path may lack a write that has already succeeded.
+pub(crate) type OnWriteError = Arc<dyn Fn(&Path, &io::Error) + Send + Sync>;
 
 /// The handler of one mount's requests.
 pub(super) struct Requests {
@@ -84,6 +84,17 @@ impl Requests {
         self.gate.run(|| self.inodes.deletions.retry_if_full(change))
     }
 
+    /// Returns the receiver of a file's write errors. Those of a deleted file concern only the program.
+    fn reporter(&self, id: INodeNo) -> impl FnOnce(&io::Error) + Send + use<> {
+        let inodes = self.inodes.clone();
+        let report = self.on_write_error.clone();
+        move |error| {
+            if let Some(path) = inodes.path(id.0) {
+                report(&path, error);
+            }
+        }
+    }
+
     fn create_open(&self, creation: Creation, dir: INodeNo, name: Option<&OsStr>, flags: i32, reply: ReplyCreate) {
         let result = self.grow(|| {
             let (id, metadata) = self.files.create(creation, dir.0, name)?;
@@ -104,10 +115,10 @@ impl Requests {
         }
         let gate = self.gate.clone();
         let inodes = self.inodes.clone();
-        let on_write_error = self.on_write_error.clone();
+        let on_write_error = self.reporter(id);
         self.disk_syncs.run(move || {
             let file = gate.run(|| opened(&inodes, id));
-            replies::empty(reply, file.and_then(|file| Ok(sync(&file).inspect_err(&*on_write_error)?)));
+            replies::empty(reply, file.and_then(|file| Ok(sync(&file).inspect_err(on_write_error)?)));
         });
     }
 }
@@ -324,7 +335,7 @@ impl Filesystem for Requests {
             let file = self.inodes.file(id.0, Access::Read)?;
             let bytes = reads::bytes(&file, offset, size)?;
             // After a failed write-back, a read can succeed with other bytes than were written.
-            take_write_error(&file).inspect_err(&*self.on_write_error).map(|()| bytes)
+            take_write_error(&file).inspect_err(self.reporter(id)).map(|()| bytes)
         };
         replies::data(reply, self.gate.run(read));
     }
@@ -342,7 +353,7 @@ impl Filesystem for Requests {
         reply: ReplyWrite,
     ) {
         let result = if flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            self.gate.run_writeback(|| self.files.write_back(id.0, offset, data).inspect_err(&*self.on_write_error))
+            self.gate.run_writeback(|| self.files.write_back(id.0, offset, data).inspect_err(self.reporter(id)))
         } else {
             let caller = Caller::of(request).keeping_set_id(!flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID));
             self.gate.run(|| self.files.write(caller, id.0, offset, data))
