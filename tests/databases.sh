@@ -13,6 +13,8 @@ cd "$(dirname "$0")/.."
 
 machines=(h1 h2 h3)
 databases=(sqlite postgres)
+# A real host offers these calls, which systemd-nspawn filters by default.
+debian_options=(--system-call-filter='fanotify_init fanotify_mark')
 
 # The functions below run on the machines. A confirmed row is noted beside its state, in the file `confirmed`.
 
