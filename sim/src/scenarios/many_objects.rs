@@ -12,7 +12,7 @@ use crate::objects::Fault;
 /// The only node.
 const NODE: &str = "n1";
 /// Number of names in the backlog.
-const NAMES: usize = 32;
+const NAMES: usize = 64;
 /// The factor by which scans and other blocking work are slowed.
 const SLOWNESS: u32 = 50;
 /// Interval between two checks of whether the node uploads, and their maximum number.

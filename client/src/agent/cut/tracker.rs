@@ -56,6 +56,8 @@ struct Backlog {
     changes: Changes,
     /// The number of changes that were ever recorded.
     count: u64,
+    /// The number of those that were writes to a file from before the last cut.
+    updates: u64,
     is_saving: bool,
 }
 
@@ -97,6 +99,11 @@ impl Tracker {
         if backlog.changes.written > BACKLOG_BYTES_MAX {
             self.save_ended.notify_all();
         }
+    }
+
+    /// Returns the number of writes so far, without those to new files, which may be temporary.
+    pub fn update_count(&self) -> u64 {
+        lock(&self.backlog).updates
     }
 
     /// Returns a number that grows with each change.
@@ -172,6 +179,7 @@ impl Changing<'_> {
         }
         let mut backlog = lock(&self.tracker.backlog);
         backlog.count += 1;
+        backlog.updates += u64::from(backlog.changes.is_update(&change));
         backlog.changes.add(change);
     }
 }

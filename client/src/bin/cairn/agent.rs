@@ -9,7 +9,7 @@
 //!   `damage`: the write errors of that disk;
 //! - `local_node`: the local node; `startup`: waits for it; `lock`: allows one agent per name on that node;
 //!   `nested`: protects the state of another agent;
-//! - `note`, `status`: reports to the user and the node;
+//! - `note`, `status`: reports to the user and the node; `sync_habit`: finds a command that rarely syncs;
 //! - `volume`: the agent of a Kubernetes volume, whose workload is pods.
 
 pub(crate) mod args;
@@ -29,6 +29,7 @@ mod staging;
 mod startup;
 mod state;
 mod status;
+mod sync_habit;
 mod volatile;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod volume;

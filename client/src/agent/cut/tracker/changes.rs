@@ -67,6 +67,12 @@ impl Changes {
         self.has_overflowed || self.inodes.contains_key(&inode)
     }
 
+    /// Returns whether a change writes to a file that was neither created nor emptied since the last cut.
+    pub(super) fn is_update(&self, change: &Change<'_>) -> bool {
+        let Change::Bytes(file, bytes) = change else { return false };
+        bytes.end != WHOLE.end && self.inodes.get(file).and_then(RangeSet::first) != Some(&WHOLE)
+    }
+
     fn add_bytes(&mut self, file: Inode, bytes: Range<u64>) {
         let known = self.inodes.entry(file).or_default();
         if bytes.is_empty() {
@@ -110,6 +116,14 @@ fn rounded(bytes: &Range<u64>, coarsenings: u32) -> Range<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_write_to_an_older_file_is_an_update() {
+        let mut changes = Changes::default();
+        changes.add(Change::Created((0, 1)));
+        changes.add(Change::Bytes((0, 2), 0..1));
+        assert_eq!([1, 2, 3].map(|file| changes.is_update(&Change::Bytes((0, file), 0..1))), [false, true, true]);
+    }
 
     #[test]
     fn too_many_ranges_are_joined_and_too_many_inodes_overflow() {

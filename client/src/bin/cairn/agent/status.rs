@@ -1,7 +1,5 @@
 //! The agent's status file in the spool, from which the nodes report its application.
 
-mod sync_habit;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +15,7 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
 
 use super::capture::mounted::MountedState;
-use sync_habit::SyncHabit;
+use super::sync_habit::SyncHabit;
 
 /// Writes the status at each change, and at each [`HEARTBEAT`].
 pub(super) struct StatusReporter(Arc<Mutex<StatusWriter>>);
@@ -98,8 +96,8 @@ async fn write_heartbeats(writer: Weak<Mutex<StatusWriter>>) {
 impl StatusWriter {
     fn heartbeat(&mut self) {
         self.moved_aside.retain(|path| path.symlink_metadata().is_ok());
-        if let Some((changes, fsyncs)) = self.mounted.as_deref().and_then(MountedState::changes_and_fsyncs) {
-            self.sync_habit.sample(changes, fsyncs);
+        if let Some(totals) = self.mounted.as_deref().and_then(MountedState::totals) {
+            self.sync_habit.sample(totals);
         }
         self.write_or_warn();
     }

@@ -31,6 +31,7 @@ use super::staged::{Content, Staged};
 use super::{StateReader, blocking, lock};
 use crate::agent::mount::{Fsyncs, Mount, copy_up_links};
 use crate::agent::process::flusher::Flusher;
+use crate::agent::sync_habit::Totals;
 use bypasses::Bypasses;
 
 /// Interval of the audits, and the number of entries that each checks. They take about a millisecond.
@@ -98,9 +99,10 @@ impl MountedState {
         self.bypasses.recent()
     }
 
-    /// Returns the numbers of changes and of fsyncs so far. `None` without `--sync`.
-    pub(crate) fn changes_and_fsyncs(&self) -> Option<(u64, u64)> {
-        Some((self.tracker.change_count(), self.fsyncs.as_ref()?.ticket()))
+    /// Returns the numbers of the command's operations so far. `None` without `--sync`.
+    pub(crate) fn totals(&self) -> Option<Totals> {
+        let fsyncs = self.fsyncs.as_ref()?.ticket();
+        Some(Totals { changes: self.tracker.change_count(), updates: self.tracker.update_count(), fsyncs })
     }
 
     /// Mounts the file system. `loaded` is the image from which the unchanged state was loaded, if it was.

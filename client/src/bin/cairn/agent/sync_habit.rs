@@ -4,46 +4,54 @@
 //! A program that has once synced regularly is therefore never reported. Nor do fsyncs prove much: SQLite with
 //! `synchronous=NORMAL` syncs at each checkpoint, which follows thousands of writes.
 
-/// Most changes that one fsync may cover to count as a commit, and not as a checkpoint.
-const CHANGES_PER_COMMIT_MAX: u64 = 256;
+/// Most updates that one fsync may cover to count as a commit, and not as a checkpoint.
+const UPDATES_PER_COMMIT_MAX: u64 = 256;
 /// Number of commits from which a program counts as syncing regularly. Creating a database takes fewer.
 const REGULAR_COMMITS: u64 = 16;
-/// Number of samples with changes but without a commit from which a program is reported.
+/// Number of samples with updates but without a commit from which a program is reported.
 const UNSYNCED_REPORTED: u32 = 4;
 /// Upper bound of that number. An fsync after so long a time comes from a timer.
 const UNSYNCED_MAX: u32 = 12;
 
+/// The numbers of a program's operations so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) changes: u64,
+    /// The changes that are writes to an existing file. Even a query creates and writes temporary files.
+    pub(crate) updates: u64,
+    pub(crate) fsyncs: u64,
+}
+
 /// The way in which a program syncs, judged by periodic samples.
 #[derive(Debug, Default)]
 pub(super) struct SyncHabit {
-    /// The totals at the last sample.
-    changes: u64,
-    fsyncs: u64,
-    /// The total of changes at the last sample that had an fsync.
-    synced_changes: u64,
+    last: Totals,
+    /// The total of updates at the last sample that had an fsync.
+    synced_updates: u64,
     commits: u64,
-    /// Number of samples with changes but without a commit. A commit only halves it, so that a report does not flap.
+    /// Number of samples with updates but without a commit. A commit only halves it, so that a report does not flap.
     unsynced: u32,
 }
 
 impl SyncHabit {
-    /// Records the totals of changes and fsyncs.
-    pub(super) fn sample(&mut self, changes: u64, fsyncs: u64) {
-        let new_fsyncs = fsyncs.saturating_sub(self.fsyncs);
-        let per_fsync = changes.saturating_sub(self.synced_changes).checked_div(new_fsyncs);
-        if per_fsync.is_some_and(|covered| covered <= CHANGES_PER_COMMIT_MAX) {
+    pub(super) fn sample(&mut self, totals: Totals) {
+        let fsyncs = totals.fsyncs.saturating_sub(self.last.fsyncs);
+        let per_fsync = totals.updates.saturating_sub(self.synced_updates).checked_div(fsyncs);
+        if per_fsync.is_some_and(|covered| covered <= UPDATES_PER_COMMIT_MAX) {
             if self.unsynced < UNSYNCED_MAX {
-                self.commits += new_fsyncs;
+                self.commits += fsyncs;
             }
             self.unsynced /= 2;
-        } else if changes > self.changes {
+        } else if totals.updates > self.last.updates {
             self.unsynced = (self.unsynced + 1).min(UNSYNCED_MAX);
+        } else if totals.changes > self.last.changes {
+            // A temporary file counts as existing if it outlasts a cut. Those samples must not add up.
+            self.unsynced = self.unsynced.saturating_sub(1);
         }
-        if new_fsyncs > 0 {
-            self.synced_changes = changes;
+        if fsyncs > 0 {
+            self.synced_updates = totals.updates;
         }
-        self.changes = changes;
-        self.fsyncs = fsyncs;
+        self.last = totals;
     }
 
     pub(super) fn is_rare(&self) -> bool {
@@ -55,18 +63,28 @@ impl SyncHabit {
 mod tests {
     use super::*;
 
-    /// Returns the number of samples at which a program is reported. A phase has a number of samples, and the changes
+    /// Returns the number of samples at which a program is reported. A phase has a number of samples, and the updates
     /// and fsyncs of each.
     fn reports(phases: &[(usize, u64, u64)]) -> usize {
         let mut habit = SyncHabit::default();
         let mut reports = 0;
-        for &(samples, changes, fsyncs) in phases {
+        for &(samples, updates, fsyncs) in phases {
             for _ in 0..samples {
-                habit.sample(habit.changes + changes, habit.fsyncs + fsyncs);
+                let updates = habit.last.updates + updates;
+                habit.sample(Totals { changes: updates, updates, fsyncs: habit.last.fsyncs + fsyncs });
                 reports += usize::from(habit.is_rare());
             }
         }
         reports
+    }
+
+    #[test]
+    fn program_that_writes_only_temporary_files_is_never_reported() {
+        let mut habit = SyncHabit::default();
+        for sample in 0..100 {
+            habit.sample(Totals { changes: 50 * sample, updates: sample / 2, fsyncs: 0 });
+            assert!(!habit.is_rare());
+        }
     }
 
     #[test]
