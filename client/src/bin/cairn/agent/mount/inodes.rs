@@ -29,6 +29,7 @@ pub(super) struct Inodes {
     /// Held exclusively while a name in the table differs from the name below. Taken before `state`.
     naming: RwLock<()>,
     state: Mutex<State>,
+    takes_locks: bool,
     pub(super) deletions: Deletions,
 }
 
@@ -56,10 +57,11 @@ impl Inodes {
     /// Creates the table for a process that may have `limit` descriptors.
     pub(super) fn new(root: Arc<File>, limit: usize) -> Result<Self> {
         let nodes = Nodes::new(inode_of(&root.metadata()?));
+        let takes_locks = locks::are_advisory(&root);
         let mut descriptors = Descriptors::new(limit);
         descriptors.insert(ROOT, Access::Path, root);
         let state = Mutex::new(State { nodes, descriptors, open: HashMap::new(), outdated: HashSet::new() });
-        Ok(Self { naming: RwLock::default(), state, deletions: Deletions::default() })
+        Ok(Self { naming: RwLock::default(), state, takes_locks, deletions: Deletions::default() })
     }
 
     /// Applies `change`, and closes the surplus descriptors outside the lock: closing a deleted file can be slow.
@@ -107,7 +109,7 @@ impl Inodes {
             Access::Write => open(Access::ReadWrite).or_else(|_| open(access))?,
             _ => open(access)?,
         };
-        if access.writes() {
+        if self.takes_locks && access.writes() {
             // An open file has lost its locks with its evicted descriptor.
             locks::acquire(&file);
         }
@@ -182,7 +184,7 @@ impl Inodes {
         // Counting precedes locking, or a concurrent release could close the locked descriptor.
         *lock(&self.state).open.entry((id, access)).or_default() += 1;
         let acquire = || self.file(id, access).is_ok_and(|file| locks::acquire(&file));
-        if access.writes() && !wait_until(LOCK_TIMEOUT, acquire) {
+        if self.takes_locks && access.writes() && !wait_until(LOCK_TIMEOUT, acquire) {
             let path = self.path(id).unwrap_or_default();
             tracing::warn!(?path, "refused to open a file that a process has locked below the mount");
             self.release(id, access);
