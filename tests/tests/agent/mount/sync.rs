@@ -3,6 +3,7 @@
 use std::fs;
 
 use cairn_tests::agent::{Agent, process, until_gone};
+use cairn_tests::confined::{can_trace, traced};
 use cairn_tests::files::{self, BLOCK};
 use cairn_tests::run::peak_kib;
 use cairn_tests::wait::until;
@@ -70,6 +71,18 @@ fn hooks_that_fsync_do_not_wait_for_themselves() {
     assert_eq!(machine.saved(&cluster, "after"), "one");
     machine.until_saved(&cluster, "before", "one");
     machine.stop(agent);
+}
+
+#[test]
+fn failed_write_back_below_confirms_no_fsync_and_reaches_no_version() {
+    let Some((cluster, machine)) = can_trace().then(|| Machine::shared("write-back")).flatten() else { return };
+    machine.begin(&format!("printf one > good; sync good; {WRITE}; kill $PPID"));
+    let data = machine.state.join("data");
+    let inject = "inject=sync_file_range,fdatasync:error=EIO";
+    let failing = ["-P", data.to_str().unwrap(), "-e", "trace=sync_file_range,fdatasync", "-e", inject];
+    let (run, _) = traced(&failing, &machine.command(&cluster, SYNC));
+    assert!(!run.expect(1).text().contains("acknowledged"));
+    assert_eq!(["good", "data"].map(|file| machine.saved(&cluster, file)), ["one", ""]);
 }
 
 #[test]
