@@ -139,11 +139,11 @@ END
 
 state_is_mounted_on_the_host() {
     systemctl start cairn-run@app-mounted
-    eventually findmnt --types fuse.cairn /var/lib/cairn-run/app-mounted/state
+    eventually grep 'app-mounted/state fuse.cairn' /proc/mounts
     eventually has_whole_cut app/mounted
     systemctl stop cairn-run@app-mounted
     exits 1 systemctl is-failed cairn-run@app-mounted
-    exits 1 findmnt --types fuse.cairn
+    exits 1 grep fuse.cairn /proc/mounts
 }
 
 host_sees_the_mount_with_and_without_the_drop_in() {
