@@ -13,7 +13,7 @@
 //! **The two sides of a transfer**
 //! - [`push`] and [`receive`]; [`small`]: both sides for a small copy, in one message;
 //! - [`patch`]: both sides of either, if the receiver has a similar version;
-//! - [`catch_up`]: the long pushes to a node that lacks the parent of a patch;
+//! - [`catch_up`]: the long pushes to a node that lacks the parent of a patch; [`slow_nodes`]: the targets to avoid;
 //! - [`pull`] and [`serve`], which can resume at any block;
 //! - `relay`: a link in a chain, on which a holder passes on what it has received;
 //! - `range_receiver`: collects a push from the cheapest sources; `range_sender`: answers its requests.
@@ -44,6 +44,7 @@ mod relay;
 pub mod remote_task;
 mod request;
 pub mod serve;
+pub mod slow_nodes;
 pub mod small;
 pub mod spool_upload;
 pub mod stream;
@@ -98,6 +99,8 @@ pub struct Transfers {
     pub pushed: Versions,
     /// The pushes of large patched versions.
     pub catch_ups: catch_up::CatchUps,
+    /// The nodes at which a push has stalled.
+    pub slow_nodes: slow_nodes::SlowNodes,
     /// The stacks in which repairs have verified their new copies.
     repaired: verified::VerifiedStacks,
     /// The copies that this node is receiving and passing on.
@@ -116,6 +119,7 @@ impl Transfers {
     ) -> Self {
         Self {
             catch_ups: catch_up::CatchUps::new(env.clone(), limits),
+            slow_nodes: slow_nodes::SlowNodes::default(),
             repaired: verified::VerifiedStacks::default(),
             env,
             limits,

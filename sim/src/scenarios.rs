@@ -40,6 +40,7 @@ mod retried_claim;
 mod save_load;
 mod scrub;
 mod series;
+mod sick_node;
 mod slow_first_save;
 mod snapshot_catch_up;
 mod storage;
@@ -90,6 +91,7 @@ pub static ALL: &[Play] = &[
     play!(blocks, Spec { executors: 5, ..chained() }),
     play!(patches, Spec { executors: 5, step: Duration::from_millis(2), ..Spec::default() }),
     play!(series, frequent()),
+    play!(sick_node, Spec { step: Duration::from_millis(5), ..Spec::default() }),
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
     play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),

@@ -108,6 +108,11 @@ fn refused_save_stays_refused_after_its_cause_is_gone() {
 }
 
 #[test]
+fn full_or_slow_node_delays_saves_no_more_than_a_dead_one() {
+    play("sick_node");
+}
+
+#[test]
 fn lost_copies_are_re_replicated_and_surplus_copies_deleted() {
     play("repair");
 }

@@ -3,6 +3,7 @@
 //! - [`place`]: which nodes get the copies of a save or a repair;
 //! - [`route`]: which of those nodes pass the bytes on to the next;
 //! - [`enough`]: whether a save has enough receipts, or can still get them;
+//! - [`stall`]: which targets of a save make no progress;
 //! - [`source`]: the order in which to try the holders of a version, and which of them share a load;
 //! - [`patch`]: whether a version is stored as a patch, and when patches are compacted;
 //! - [`collect`]: whether a copy on disk may be deleted;
@@ -31,5 +32,6 @@ pub mod place;
 pub mod repair;
 pub mod route;
 pub mod source;
+pub mod stall;
 pub mod usage;
 pub mod voters;

@@ -126,7 +126,7 @@ pub struct SaveOptions<S = Source> {
     pub repeats: bool,
     /// Callback for progress reports.
     pub observer: Option<Observer>,
-    /// Accept fewer replicas while a node is down or the cluster has too few members.
+    /// Accept fewer replicas while a node cannot take a copy or the cluster has too few members.
     pub may_degrade: bool,
     /// With `may_degrade`, still fail unless another node has a durable copy.
     pub needs_replica: bool,
@@ -224,7 +224,7 @@ pub struct SaveOutcome {
     /// Whether the version was committed with fewer replicas than requested. The cluster creates the missing copies
     /// once nodes can take them.
     pub under_replicated: bool,
-    /// The nodes that were down. Empty if copies are missing for another reason, or if the result is that of an earlier save.
+    /// The nodes that were down, if the client has had to find them. See also [`Client::down_for`].
     pub down: Vec<NodeName>,
     /// Warnings about the content, such as links that lead out of a directory.
     pub warnings: Vec<String>,

@@ -4,7 +4,7 @@
 //! - `series`: spares frequent patches the look-up;
 //! - `content`: the bytes of the new version; `inputs`: everything else that its copies need;
 //! - `patch`: applies a patch that the client hands over, or derives one from its file;
-//! - `transfer`: makes the copies and replaces targets that fail;
+//! - `transfer`: makes the copies and replaces targets that fail; `pace` and `failures`: its records of them;
 //! - `targets`: finds the nodes that need only the changes;
 //! - `own`: makes the owner's copy;
 //! - `push`: makes the copy on one target;
@@ -17,10 +17,12 @@
 mod checks;
 mod commit;
 mod content;
+mod failures;
 mod global;
 mod inherit;
 mod inputs;
 mod own;
+mod pace;
 mod patch;
 mod push;
 mod series;
@@ -66,7 +68,7 @@ use content::{Content, SpoolFile, source_failed};
 use inputs::CopyInputs;
 use space::{FREE_SPACE, no_room};
 use targets::preferred;
-use transfer::Replication;
+use transfer::{Replication, Tolerance};
 
 impl Service {
     /// Starts a save, or joins the one with the same request id.
@@ -277,8 +279,7 @@ impl Save {
             }
 
             let order = CopyInputs::new(core, request, target, predecessor, content, meter);
-            self.commit(target, Replication::begin(order, own, wish, permit, self.ack(state), self.skips_laggards()))
-                .await
+            self.commit(target, Replication::begin(order, own, wish, permit, self.ack(state), self.tolerance())).await
         };
         let result = tokio::select! {
             biased;
@@ -300,19 +301,26 @@ impl Save {
         result
     }
 
-    /// Returns whether the save does without nodes that are down or catching up. A single save can wait, or be repeated
-    /// by its client. Patches come in series, which must continue at their pace.
-    fn skips_laggards(&self) -> bool {
-        self.details.may_degrade && self.details.parent.is_some()
+    fn tolerance(&self) -> Tolerance {
+        match self.details {
+            SaveDetails { may_degrade: false, .. } => Tolerance::Strict,
+            SaveDetails { parent: None, .. } => Tolerance::Single,
+            SaveDetails { parent: Some(_), .. } => Tolerance::Series,
+        }
     }
 
     /// Returns the acknowledgement to wait for. A draining member is about to leave, and takes no copies.
     fn ack(&self, state: &State) -> Ack {
         let SaveRequest { ack, replicas, .. } = *self.request;
-        let others = || state.members.values().filter(|member| member.id != self.core.me() && !member.draining);
-        let least = usize::from(self.details.needs_replica || others().next().is_some());
-        let others = others().filter(|member| member.up || !self.skips_laggards()).count().max(least);
+        let others = state.members.values().filter(|member| member.id != self.core.me() && !member.draining).count();
+        let others = others.max(self.details.needs_replica.into());
         if self.details.may_degrade { attainable(ack, replicas, others) } else { ack }
+    }
+
+    /// Returns the weakest acknowledgement with which the save may commit.
+    fn weakest_ack(&self, state: &State) -> Ack {
+        let ack = self.ack(state);
+        if self.details.may_degrade { attainable(ack, self.request.replicas, 1) } else { ack }
     }
 
     /// Returns a deadline that grants the client's full time-out from now.
@@ -385,7 +393,7 @@ impl Save {
         };
         let nodes = candidates(state);
         let live = place(&nodes, &wish).len();
-        let need = usize::from(self.ack(state).needed(request.replicas));
+        let need = usize::from(self.weakest_ack(state).needed(request.replicas));
         if live >= need {
             return Ok(wish);
         }

@@ -2,7 +2,7 @@
 //! bounded time, with the result or the progress.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ pub struct Meter {
     skipped: AtomicU64,
     ticks: AtomicU64,
     total: AtomicU64,
+    is_queued: AtomicBool,
     /// The parent meter, which also counts all progress of this one.
     parent: Option<Arc<Meter>>,
 }
@@ -86,12 +87,19 @@ impl Meter {
     /// Awaits a permit or similar, and reports progress without a time limit: the work ahead in the queue is bounded.
     pub async fn while_queued<T>(&self, env: &Env, queued: impl Future<Output = T>) -> T {
         let mut queued = std::pin::pin!(queued);
+        self.is_queued.store(true, Ordering::Relaxed);
         loop {
             if let Some(done) = env.timeout(TICK, queued.as_mut()).await {
+                self.is_queued.store(false, Ordering::Relaxed);
                 return done;
             }
             self.tick(1);
         }
+    }
+
+    /// Returns whether the work waits in [`Meter::while_queued`].
+    pub fn is_queued(&self) -> bool {
+        self.is_queued.load(Ordering::Relaxed)
     }
 
     /// Sets the total number of bytes to transfer.

@@ -68,17 +68,6 @@ impl PushError {
         }
     }
 
-    /// Returns whether the target has probably stopped or is cut off.
-    pub fn is_outage(&self) -> bool {
-        match self {
-            Self::Silent | Self::Down => true,
-            // A node stops after a failed write.
-            Self::Refused(refusal) => refusal.code == RefusalCode::Other,
-            Self::Link(_) | Self::Wire(WireError::Io(_)) | Self::Io(_) => !self.is_busy() && !self.may_be_damage(),
-            _ => false,
-        }
-    }
-
     /// Returns whether the cause may be damage to the bytes that were pushed.
     pub fn may_be_damage(&self) -> bool {
         match self {

@@ -70,6 +70,20 @@ pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
     chosen
 }
 
+/// Works like [`place`], but uses the `avoided` nodes only to reach `needed` nodes, including those chosen earlier.
+pub fn place_avoiding(
+    candidates: &[Candidate],
+    wish: &Wish,
+    avoided: &BTreeSet<NodeId>,
+    needed: usize,
+) -> Vec<NodeId> {
+    let mut chosen = place(candidates, &Wish { without: &wish.without | avoided, ..wish.clone() });
+    let beside: BTreeSet<NodeId> = wish.beside.iter().chain(&chosen).copied().collect();
+    let count = needed.saturating_sub(beside.len()).min(wish.count - chosen.len());
+    chosen.extend(place(candidates, &Wish { count, beside, ..wish.clone() }));
+    chosen
+}
+
 /// Returns the number of nodes that can take a copy, including those that have already failed.
 pub fn able(candidates: &[Candidate], wish: &Wish) -> usize {
     let unrestricted = Wish { without: BTreeSet::new(), beside: BTreeSet::new(), ..wish.clone() };

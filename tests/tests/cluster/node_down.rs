@@ -1,9 +1,10 @@
-//! A save with default options succeeds while a node is down and in a small cluster, and reports the missing copies.
+//! A save with default options succeeds while a node is down or full and in a small cluster, and reports the missing copies.
 
 use std::process::Command;
 
+use cairn_tests::mounts::Mount;
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, files};
+use cairn_tests::{Cluster, Run, files, prepared};
 use serde_json::Value;
 
 const SIZE: u64 = 2 * files::BLOCK + 9;
@@ -42,14 +43,17 @@ fn save_succeeds_while_one_of_three_nodes_is_down() {
     }
     assert_eq!(cluster.show("n1", "app")["head"], first["version"]);
 
-    // A retry has the same result, while the node is down and after it is back.
+    // A retry has the same result. Once the node is back, it may also report the repaired copy.
     for is_back in [false, true] {
         if is_back {
             cluster.revive("n3");
             cluster.until_state("n1", "n3", "up");
         }
         let again = save(&cluster, "app", 3, &id).expect(0).json();
-        for key in ["version", "digest", "ack", "under_replicated"] {
+        let is_repaired = is_back && again["replicas"].as_array().unwrap().len() == 2;
+        assert_eq!(again["under_replicated"], !is_repaired, "{again}");
+        assert_eq!(again["ack"], if is_repaired { "all" } else { "one" }, "{again}");
+        for key in ["version", "digest"] {
             assert_eq!(again[key], first[key], "{key}: {again}");
         }
     }
@@ -83,4 +87,26 @@ fn default_save_makes_as_many_replicas_as_there_are_other_members() {
         assert_eq!(cluster.holders("n1", "app").len(), nodes as usize);
         assert_eq!(cluster.show("n1", "app")["replicas_wanted"], 2, "a node that joins gets a copy");
     }
+}
+
+/// Asserts that a first and a later save do without n3, unless their options are strict.
+fn assert_saves_without_n3(cluster: &Cluster) {
+    for seed in [1, 2] {
+        let saved = save(cluster, "app", seed, &[]).expect(0).json();
+        assert_eq!((&saved["under_replicated"], &saved["replicas"][0]["node"]), (&true.into(), &"n2".into()));
+    }
+    save(cluster, "app", 3, &["--replicas", "2"]).expect(7);
+}
+
+#[test]
+fn save_succeeds_while_one_of_three_nodes_is_at_its_capacity() {
+    assert_saves_without_n3(&prepared::start(3, 0, &[("n3", "node.capacity", "1MiB")]));
+}
+
+#[test]
+fn save_succeeds_while_one_of_three_nodes_is_read_only() {
+    let cluster = Cluster::start(3, 0);
+    let copies = cluster.node("n3").dir.join("segments");
+    let Some(_mounted) = Mount::read_only(&copies, &copies) else { return };
+    assert_saves_without_n3(&cluster);
 }

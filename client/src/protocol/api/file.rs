@@ -100,8 +100,8 @@ pub struct SaveDetails {
     /// Whether the client made the file for this save alone, so that no application can write to it later.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_private: bool,
-    /// Wait for no more replicas than the cluster has other members. A patch also does not wait for a node that is
-    /// down, or is catching up with a large state.
+    /// Wait for no more replicas than the cluster has other members. Accept one replica if the other targets fail or
+    /// stall, or, for a patch, are catching up.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_degrade: bool,
     /// With `may_degrade`, still wait for one replica.

@@ -1,4 +1,4 @@
-//! Saving while a node is down.
+//! Saving while a node is down, through an owner before release 0.4.0. Later owners lower the replicas themselves.
 //!
 //! The save is first tried as requested. If it fails because too few other nodes are up, the same content is saved
 //! with one copy on another node. Its request id is derived from the first, so a retry finds the same result.
@@ -25,7 +25,7 @@ impl Client {
     ) -> (Result<Saved, Fault>, Option<Vec<NodeName>>) {
         let refusal = match &first {
             Err(Fault::Request(refusal)) if refusal.outcome == Outcome::None => refusal,
-            // The cluster has too few members, or the node has not waited for a target that is catching up.
+            // The owner has lowered the replicas itself.
             Ok(saved) if job.is_weakened(saved) => return (first, Some(Vec::new())),
             _ => return (first, None),
         };
@@ -47,9 +47,9 @@ impl Client {
         }
     }
 
-    /// Returns the down nodes that caused a save to be refused. `need` is the number of other nodes that had to hold
+    /// Returns the down nodes that caused a save to lack copies. `need` is the number of other nodes that had to hold
     /// a copy of `size` bytes.
-    async fn down_for(&self, need: usize, size: u64) -> Vec<NodeName> {
+    pub async fn down_for(&self, need: usize, size: u64) -> Vec<NodeName> {
         if need < 2 {
             return Vec::new();
         }

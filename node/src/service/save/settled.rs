@@ -33,11 +33,7 @@ impl Save {
                     owner: state.committer(commit).and_then(name_of),
                     replicas: Vec::new(),
                     // The copies are no longer known, so report the fewest that the save may have waited for.
-                    ack: attainable(
-                        self.ack(state),
-                        self.request.replicas,
-                        if self.skips_laggards() { 1 } else { usize::MAX },
-                    ),
+                    ack: self.weakest_ack(state),
                     bytes_sent: 0,
                     archived: is_published(state, *segment, *version),
                 })

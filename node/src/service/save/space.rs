@@ -56,6 +56,6 @@ impl Save {
         let Ok(size) = size else { return false };
         let others = state.members.values().filter(|member| member.id != core.me() && state.stays(member.id));
         let able = others.filter(|member| member.profile.capacity >= size).count();
-        core.cluster.profile.capacity >= size && able >= usize::from(self.ack(state).needed(request.replicas))
+        core.cluster.profile.capacity >= size && able >= usize::from(self.weakest_ack(state).needed(request.replicas))
     }
 }

@@ -1,5 +1,5 @@
 //! Makes the copies of a save: hashes the source once, keeps the owner's copy, pushes to every target, collects the
-//! receipts and replaces targets that fail.
+//! receipts and replaces targets that fail or stall.
 //!
 //! Dropping the [`Replication`] closes its channel, which cancels all of its tasks.
 
@@ -13,29 +13,43 @@ use cairn_store::digest::BlockTable;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::plan::enough::{Standing, Verdict, enough};
-use cairn_store::plan::place::{Wish, able, place, unable};
+use cairn_store::plan::place::{Wish, place_avoiding};
 use cairn_store::segment::{Ack, CopyState, Receipt, Version};
 use tokio::sync::mpsc;
 
-use super::content::{Content, source_failed};
+use super::Permit;
+use super::content::Content;
+use super::failures::Failures;
 use super::global::archivist_for;
 use super::inputs::CopyInputs;
 use super::own::keep_own;
+use super::pace::Pace;
 use super::push::{Leg, legs, push_with_retries, until_lost, until_unneeded};
-use super::space::FREE_SPACE;
 use super::targets::preferred;
-use super::{FEWER_REPLICAS, Permit, describe_unable};
 use crate::cluster::planning::candidates;
 use crate::raft::rpc::{self, Renewal};
 use crate::storage::RENEW_BEFORE;
 use crate::storage::patches::Patched;
-use crate::transfer::catch_up::{PushCost, SaveProgress, TrackedPush};
+use crate::transfer::catch_up::{SaveProgress, TrackedPush};
 use crate::transfer::push::{PushError, Pushing};
 
 /// Interval at which a waiting save checks for receipts that are about to expire.
 const RENEW_EVERY: Duration = Duration::from_secs(300);
 /// Interval at which a save that may degrade checks whether it waits only for nodes that are catching up.
 const BEHIND_CHECK_EVERY: Duration = Duration::from_millis(25);
+/// Interval at which any other save checks whether a push has stalled.
+const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// The targets that a save does without, as long as one other node gets a copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tolerance {
+    /// None, because the caller has chosen the number of replicas.
+    Strict,
+    /// Those that fail or stall, for any reason.
+    Single,
+    /// Also those that are catching up. Patches come in series, which must continue at their pace.
+    Series,
+}
 
 /// A result from one of the save's tasks.
 enum TaskResult {
@@ -52,26 +66,17 @@ pub(super) struct Replication {
     /// Targets that have not reported yet.
     pending: BTreeSet<NodeId>,
     receipts: BTreeMap<NodeId, Receipt>,
-    /// Why targets failed.
-    reasons: Vec<String>,
-    /// Whether any target failed only because it was busy.
-    busy: bool,
-    /// Number of targets that had no space.
-    full: usize,
-    /// Number of targets that could not be reached.
-    unreached: usize,
+    failures: Failures,
+    pace: Pace,
     sender: mpsc::Sender<TaskResult>,
     reports: mpsc::Receiver<TaskResult>,
     permit: Option<Permit>,
     /// The acknowledgement that the save waits for.
     ack: Ack,
-    /// Whether that becomes [`Ack::One`] rather than wait for a node that is unreachable or catching up.
-    may_degrade: bool,
-    /// The time at which the first target issued its receipt.
-    first_replica_at: Option<Duration>,
+    tolerance: Tolerance,
     progress: Arc<SaveProgress>,
-    /// The cost of each push of a patched version that is large or frequent.
-    costs: BTreeMap<NodeId, Arc<PushCost>>,
+    /// The time at which a waiting save last checked its receipts.
+    renewed_at: Duration,
 }
 
 impl Replication {
@@ -82,25 +87,22 @@ impl Replication {
         wish: Wish,
         permit: Permit,
         ack: Ack,
-        may_degrade: bool,
+        tolerance: Tolerance,
     ) -> Self {
         let (sender, reports) = mpsc::channel(usize::from(order.request.replicas) + 1);
         let mut transfer = Self {
             ack,
-            may_degrade: may_degrade && matches!(ack, Ack::All | Ack::Quorum),
-            first_replica_at: None,
+            tolerance,
+            renewed_at: order.core.env.clock.now(),
             progress: Arc::default(),
-            costs: BTreeMap::new(),
+            pace: Pace::default(),
             order,
             wish,
             pending: BTreeSet::new(),
             receipts: BTreeMap::new(),
-            reasons: Vec::new(),
+            failures: Failures::default(),
             sender,
             reports,
-            busy: false,
-            full: 0,
-            unreached: 0,
             permit: Some(permit),
         };
         transfer.keep_own(own);
@@ -116,13 +118,11 @@ impl Replication {
             match enough(self.ack, request.replicas, standing) {
                 Verdict::Enough if self.renew().await? => break,
                 Verdict::Enough => continue,
-                Verdict::Never if self.may_degrade && self.lacks_only_unreached() => {
-                    (self.ack, self.may_degrade) = (Ack::One, false);
-                }
+                Verdict::Never if self.may_degrade() => self.ack = Ack::One,
                 Verdict::Never => return Err(self.not_reached()),
-                Verdict::Wait if self.may_degrade && self.waits_only_for_catch_ups() => {
+                Verdict::Wait if self.may_degrade() && self.waits_only_for_laggards() => {
                     self.progress.set_degraded();
-                    (self.ack, self.may_degrade) = (Ack::One, false);
+                    self.ack = Ack::One;
                 }
                 Verdict::Wait => self.next_report().await?,
             }
@@ -138,32 +138,49 @@ impl Replication {
         self.ack
     }
 
-    /// Returns whether the owner and another node have their copies, and all other targets are far behind.
-    fn waits_only_for_catch_ups(&self) -> bool {
-        let Some(first) = self.first_replica_at else { return false };
-        let waited = self.order.core.env.clock.now().saturating_sub(first);
-        let is_frequent = self.order.source.is_frequent();
-        let is_catching_up = |node| self.costs.get(node).is_some_and(|cost| cost.is_catching_up(waited, is_frequent));
+    /// Returns whether the save waits for several replicas, but may commit with one.
+    fn may_degrade(&self) -> bool {
+        self.tolerance != Tolerance::Strict && self.ack.needed(self.order.request.replicas) > 1
+    }
+
+    /// Returns whether the owner and another node have their copies, and no other target is worth waiting for.
+    fn waits_only_for_laggards(&self) -> bool {
+        let is_laggard = |node: &NodeId| {
+            self.pace.has_stalled(*node)
+                || (self.tolerance == Tolerance::Series && self.pace.is_catching_up(&self.order, *node))
+        };
         let Standing { own, others, .. } = self.standing();
-        own && others > 0 && self.pending.iter().all(is_catching_up)
+        own && others > 0 && self.pending.iter().all(is_laggard)
     }
 
-    /// Returns whether a target remains, and the unreachable ones would have made up the number.
-    fn lacks_only_unreached(&self) -> bool {
-        let remaining = self.others().count() + self.pending.len();
-        remaining > 0 && remaining + self.unreached >= self.ack.needed(self.order.request.replicas).into()
-    }
-
-    /// Handles the next report, or renews the receipts if none arrives in time.
+    /// Handles the next report. If none arrives in time, checks the pushes and the receipts.
     async fn next_report(&mut self) -> Result<(), Error> {
-        let env = self.order.core.env.clone();
-        let interval = if self.may_degrade && !self.costs.is_empty() { BEHIND_CHECK_EVERY } else { RENEW_EVERY };
-        match env.timeout(interval, self.reports.recv()).await {
+        let core = self.order.core.clone();
+        let is_hurried = self.tolerance == Tolerance::Series && self.may_degrade() && self.pace.has_costs();
+        let interval = if is_hurried { BEHIND_CHECK_EVERY } else { STALL_CHECK_EVERY };
+        match core.env.timeout(interval, self.reports.recv()).await {
             Some(Some(report)) => drop(self.take(report)?),
             Some(None) => return Err(self.not_reached()),
-            None => drop(self.renew().await?),
+            None if core.env.clock.now() >= self.renewed_at + RENEW_EVERY => drop(self.renew().await?),
+            // A push also waits for the hash of the source, which the owner's copy includes.
+            None if self.standing().own => self.replace_stalled(),
+            None => {}
         }
         Ok(())
+    }
+
+    /// Starts another push for each one that has stalled. The stalled one continues, and may still finish first.
+    fn replace_stalled(&mut self) {
+        for node in self.pace.observe(&self.order, &self.pending) {
+            let core = &self.order.core;
+            if core.now().state.is_up(node) {
+                core.transfers.slow_nodes.insert(node, core.env.clock.now());
+            }
+            if !self.wish.without.contains(&node) {
+                self.give_up(node, "the target makes no progress");
+                self.push_to_more();
+            }
+        }
     }
 
     /// Awaits `work`, which may take hours, while collecting and renewing receipts.
@@ -266,13 +283,17 @@ impl Replication {
     /// Finishes the pending pushes in the background after the commit, and confirms their receipts (R9).
     pub(super) fn finish_in_background(mut self, version: Version) {
         // The next save includes the changes of a push that has not started.
-        if self.pending.iter().all(|node| self.costs.get(node).is_some_and(|cost| cost.is_queued())) {
+        if self.pending.iter().all(|node| self.pace.is_queued(*node)) {
             return;
         }
         let (core, segment) = (self.order.core.clone(), self.order.target.segment);
         let pushed = core.transfers.pushed.hold(segment, version);
         let targets = self.pending.clone();
         self.progress.set_committed();
+        if self.pending.is_subset(&self.wish.without) {
+            // Stalled pushes must not hold up other saves.
+            self.release_permit();
+        }
         core.env.clone().spawn(async move {
             let _pushed = pushed;
             let confirm_all = async {
@@ -305,7 +326,7 @@ impl Replication {
             TaskResult::Target(node, Ok(receipt)) => {
                 self.pending.remove(&node);
                 self.receipts.insert(node, receipt);
-                self.first_replica_at.get_or_insert(self.order.core.env.clock.now());
+                self.pace.record_replica(self.order.core.env.clock.now());
                 Ok(Some(receipt))
             }
             TaskResult::Target(node, Err(PushError::Skipped)) => {
@@ -321,9 +342,7 @@ impl Replication {
             }
             TaskResult::Target(node, Err(error)) => {
                 self.pending.remove(&node);
-                self.busy |= error.is_busy();
-                self.unreached += usize::from(error.is_outage());
-                self.full += usize::from(matches!(&error, PushError::Refused(why) if why.code == RefusalCode::Full));
+                self.failures.count(&error);
                 if error.may_be_damage() {
                     self.order.source.suspect(&self.order.core);
                 }
@@ -338,12 +357,7 @@ impl Replication {
     }
 
     fn give_up(&mut self, node: NodeId, why: &str) {
-        let (core, request) = (&self.order.core, &self.order.request);
-        let target = core.cluster.name_of(node);
-        if core.cluster.log_repeats.admit(format!("{}: failed to push to {target}", request.name)) {
-            tracing::warn!(name = %request.name, request = %request.request, %target, why, "failed to push to a target");
-        }
-        self.reasons.push(format!("{target}: {why}"));
+        self.failures.record(&self.order, node, why);
         self.wish.without.insert(node);
     }
 
@@ -366,6 +380,7 @@ impl Replication {
     /// Renews the receipts that are about to expire (R1). Returns `false` if a holder had to be dropped.
     async fn renew(&mut self) -> Result<bool, Error> {
         let core = self.order.core.clone();
+        self.renewed_at = core.env.clock.now();
         let time = core.now().state.time;
         let soon = time.after(RENEW_BEFORE);
         let old: Vec<Receipt> = self.receipts.values().copied().filter(|receipt| receipt.until < soon).collect();
@@ -419,9 +434,12 @@ impl Replication {
             let wish = Wish { beside: self.others().collect(), ..self.wish.clone() };
             targets.extend(archivist_for(&core, &state, &wish));
         }
-        self.wish.beside = self.pending.iter().chain(&targets).copied().chain(self.others()).collect();
+        let moving = self.pending.difference(&self.wish.without);
+        self.wish.beside = moving.chain(&targets).copied().chain(self.others()).collect();
         self.wish.count = usize::from(self.order.request.replicas).saturating_sub(self.wish.beside.len());
-        targets.extend(place(&candidates(&state), &self.wish));
+        let slow = core.transfers.slow_nodes.at(core.env.clock.now());
+        let needed = if self.tolerance == Tolerance::Strict { request.replicas.into() } else { 1 };
+        targets.extend(place_avoiding(&candidates(&state), &self.wish, &slow, needed));
         for leg in legs(&core, &state, &self.order.request, &targets, &self.wish) {
             self.pending.insert(leg.node);
             self.push_to(&state, leg);
@@ -431,14 +449,15 @@ impl Replication {
     fn push_to(&mut self, state: &State, Leg { node, copy, upstream, is_followed }: Leg) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         let (core, meter) = (order.core.clone(), order.meter.part());
-        let may_lag = core.transfers.is_large(self.wish.size) || (self.may_degrade && order.source.is_frequent());
+        let is_series = self.tolerance == Tolerance::Series && self.may_degrade();
+        let may_lag = core.transfers.is_large(self.wish.size) || (is_series && order.source.is_frequent());
         let tracked = (self.wish.is_patch && may_lag).then(|| {
             let previous = state.version(order.predecessor.segment, order.predecessor.version);
             let is_holder = previous.is_some_and(|record| record.durable().any(|copy| copy.node == node));
             let key = (order.target.segment, node, copy);
             core.transfers.catch_ups.track(key, self.progress.clone(), meter.clone(), self.wish.size, is_holder)
         });
-        self.costs.extend(tracked.as_ref().map(|tracked| (node, tracked.cost.clone())));
+        self.pace.track(node, meter.clone(), tracked.as_ref().map(|tracked| tracked.cost.clone()));
         core.env.clone().spawn(async move {
             let CopyInputs { core, request, target, predecessor, source, .. } = order;
             let push = Push {
@@ -460,33 +479,15 @@ impl Replication {
                 // The save has ended.
                 () = sender.closed() => return,
             };
+            if matches!(pushed, Ok(_) | Err(PushError::Down)) {
+                transfers.slow_nodes.remove(node);
+            }
             tracked.filter(|_| pushed.is_ok()).into_iter().for_each(TrackedPush::finish);
             let _ = sender.send(TaskResult::Target(node, pushed)).await;
         });
     }
 
     fn not_reached(&self) -> Error {
-        if let Some(Err(why)) = self.order.source.table.now() {
-            return source_failed(&why);
-        }
-        let (request, others) = (&self.order.request, self.others().count());
-        let need = self.ack.needed(request.replicas);
-        let nodes = candidates(&self.order.core.now().state);
-        let able = able(&nodes, &self.wish);
-        let mut message = format!(
-            "durability not reached: {} has durable copies on {others} other nodes, {need} are needed, and {able} could \
-             take one{}; nothing was committed",
-            request.name,
-            describe_unable(&unable(&nodes, &self.wish))
-        );
-        if !self.reasons.is_empty() {
-            message.push_str(&format!(" ({})", self.reasons.join("; ")));
-        }
-        if self.busy {
-            return Error::unavailable(message).hint("nodes are busy with other transfers: try again later");
-        }
-        let is_full = others + self.pending.len() + self.full.max(unable(&nodes, &self.wish).full) >= need.into();
-        let hint = if is_full { FREE_SPACE } else { &format!("see `cairn node ls`; add nodes{FEWER_REPLICAS}") };
-        Error::new(Code::Durability, message).hint(hint)
+        self.failures.error(&self.order, &self.wish, self.standing(), self.ack.needed(self.order.request.replicas))
     }
 }

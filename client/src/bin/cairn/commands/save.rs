@@ -16,7 +16,7 @@ use std::io::{self, BufRead};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::file::Base;
@@ -36,6 +36,8 @@ use cairn_client::views;
 
 /// Whether too few nodes could take the previous save. On a small cluster, `cairn serve` would warn with every save.
 static HAD_TOO_FEW_NODES: AtomicBool = AtomicBool::new(false);
+/// Time-out of each request that finds the nodes to name in that warning.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(
     client: &Client,
@@ -98,9 +100,12 @@ pub(crate) async fn run(
     for warning in warnings {
         output.warn(&warning);
     }
-    let has_too_few_nodes = under_replicated && down.is_empty();
-    let is_repeated = HAD_TOO_FEW_NODES.swap(has_too_few_nodes, Ordering::Relaxed) && has_too_few_nodes;
-    if under_replicated && !is_repeated {
+    let was_under_replicated = HAD_TOO_FEW_NODES.swap(under_replicated, Ordering::Relaxed);
+    if under_replicated && !was_under_replicated {
+        let down = match down.is_empty() && !saved.replicas.is_empty() {
+            true => client.with_timeout(DOWN_TIMEOUT).down_for(args.copies.replicas.into(), saved.size).await,
+            false => down,
+        };
         output.warn(&lack_of_copies(&saved, args.copies.replicas, &down));
     }
     output.print(&views::Saved::new(&saved, under_replicated, start.elapsed()))?;

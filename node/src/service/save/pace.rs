@@ -1,0 +1,79 @@
+//! The pace of a save's pushes: which targets have stalled, and which are catching up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_store::id::NodeId;
+use cairn_store::plan::stall::{PushProgress, Stalls};
+
+use super::inputs::CopyInputs;
+use crate::support::jobs::Meter;
+use crate::transfer::catch_up::PushCost;
+
+/// Time without progress after which a push has stalled, as a multiple of `limits.down_after`. A save takes equally
+/// long to give up a node that has lost power.
+const STALL_FACTOR: u32 = 2;
+
+/// The measurements of one save.
+#[derive(Default)]
+pub(super) struct Pace {
+    meters: BTreeMap<NodeId, Arc<Meter>>,
+    /// The cost of each push of a patched version that is large or frequent.
+    costs: BTreeMap<NodeId, Arc<PushCost>>,
+    /// The time at which the first target issued its receipt.
+    first_replica_at: Option<Duration>,
+    stalls: Stalls,
+    stalled: BTreeSet<NodeId>,
+}
+
+impl Pace {
+    /// Starts to measure the push to `node`.
+    pub(super) fn track(&mut self, node: NodeId, meter: Arc<Meter>, cost: Option<Arc<PushCost>>) {
+        self.meters.insert(node, meter);
+        self.costs.extend(cost.map(|cost| (node, cost)));
+    }
+
+    /// Records a target's receipt.
+    pub(super) fn record_replica(&mut self, now: Duration) {
+        self.first_replica_at.get_or_insert(now);
+        self.stalls.restart();
+        self.stalled.clear();
+    }
+
+    /// Measures the `pending` pushes, and returns the targets that have newly stalled.
+    pub(super) fn observe(&mut self, inputs: &CopyInputs, pending: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let CopyInputs { core, source, .. } = inputs;
+        let progress = |(node, meter): (&NodeId, &Arc<Meter>)| {
+            let written = if source.patch.is_some() { meter.transferred() } else { meter.done() };
+            (
+                *node,
+                PushProgress { done: meter.done(), written, is_queued: meter.is_queued() || self.is_queued(*node) },
+            )
+        };
+        let pushes: Vec<_> = self.meters.iter().filter(|(node, _)| pending.contains(node)).map(progress).collect();
+        let stalled = self.stalls.observe(core.env.clock.now(), core.limits.down_after * STALL_FACTOR, pushes);
+        let before = std::mem::replace(&mut self.stalled, stalled);
+        &self.stalled - &before
+    }
+
+    pub(super) fn has_stalled(&self, node: NodeId) -> bool {
+        self.stalled.contains(&node)
+    }
+
+    /// Returns whether any push may turn out to be catching up.
+    pub(super) fn has_costs(&self) -> bool {
+        !self.costs.is_empty()
+    }
+
+    /// Returns whether the push to `node` waits for that of an earlier version.
+    pub(super) fn is_queued(&self, node: NodeId) -> bool {
+        self.costs.get(&node).is_some_and(|cost| cost.is_queued())
+    }
+
+    /// Returns whether `node` is far behind a target that has its copy.
+    pub(super) fn is_catching_up(&self, inputs: &CopyInputs, node: NodeId) -> bool {
+        let (Some(first), Some(cost)) = (self.first_replica_at, self.costs.get(&node)) else { return false };
+        cost.is_catching_up(inputs.core.env.clock.now().saturating_sub(first), inputs.source.is_frequent())
+    }
+}
