@@ -262,7 +262,11 @@ impl SaveJob {
         };
         let inline = self.inline.clone().filter(|_| is_carried);
         let save = Save { save: request, process: Some(hello.process), inline, details: self.details.clone() };
-        let saved = follow(client, &session, retry, observe, &save).await?;
+        let saved = follow(client, &session, retry, observe, &save).await;
+        if saved.as_ref().is_err_and(AttemptEnd::is_retryable) && self.request.epoch.is_none() && !self.claims {
+            self.route.return_to_earlier_node(client, &session);
+        }
+        let saved = saved?;
         if is_carried {
             session.continue_series(hello);
         }

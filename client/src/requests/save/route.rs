@@ -47,11 +47,19 @@ pub(super) struct Route {
     unreadable: Option<Fault>,
     /// Endpoints that have declined an upload, with the roles of their nodes.
     declined: BTreeMap<String, Role>,
+    /// The indices of the endpoints at which the save was interrupted.
+    interrupted: BTreeSet<usize>,
 }
 
 impl Route {
     pub(super) fn new(uploads: Uploads) -> Self {
-        Self { uploads, skipped: BTreeSet::new(), unreadable: None, declined: BTreeMap::new() }
+        Self {
+            uploads,
+            skipped: BTreeSet::new(),
+            unreadable: None,
+            declined: BTreeMap::new(),
+            interrupted: BTreeSet::new(),
+        }
     }
 
     /// Returns the way to the session's node, or leaves that node.
@@ -111,6 +119,20 @@ impl Route {
             }
         }
         false
+    }
+
+    /// Records that the session's node could not finish the save, and turns to the next node that has begun it, if any.
+    ///
+    /// A first save registers the name for its node. Other nodes take the save over only while that node is down, so
+    /// the client must return to a node that has restarted.
+    pub(super) fn return_to_earlier_node(&mut self, client: &Client, session: &Session) {
+        let Some(current) = client.endpoints().iter().position(|endpoint| *endpoint == *session.endpoint) else {
+            return;
+        };
+        self.interrupted.insert(current);
+        if let Some(next) = self.interrupted.range(current + 1..).chain(self.interrupted.range(..current)).next() {
+            client.leave_for(session, Some(*next));
+        }
     }
 
     /// Leaves a node whose spool cannot be used. The save is retried if another endpoint may be local. After an
