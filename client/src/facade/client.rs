@@ -140,7 +140,10 @@ impl Client {
 
     async fn load_to(&self, name: &str, output: Output, options: LoadOptions) -> Result<Loaded, Error> {
         let client = self.0.clone().loading_as(options.parse_file_owner()?);
-        client.load_copied(options.into_inner(parse(name)?, output)).await.map(Loaded).map_err(Error::wrap)
+        let options = options.into_inner(parse(name)?, output);
+        let on = options.on.clone();
+        let inner = client.load_copied(options).await.map_err(Error::wrap)?;
+        Ok(Loaded { stored: client.stored_form(&inner, on).await, inner })
     }
 
     /// Makes the node that replies the owner of `name`, in a new epoch, without loading anything.

@@ -88,36 +88,50 @@ impl LoadOptions {
 
 /// The result of a load.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Loaded(pub(super) api::Loaded);
+pub struct Loaded {
+    pub(super) inner: api::Loaded,
+    pub(super) stored: Option<(u64, cairn_store::digest::Digest)>,
+}
 
 impl Loaded {
     /// Returns the number of the loaded version.
     pub fn version(&self) -> Version {
-        Version(self.0.version)
+        Version(self.inner.version)
     }
 
     /// Returns the current epoch, after the claim if there was one.
     pub fn epoch(&self) -> Epoch {
-        Epoch(self.0.epoch)
+        Epoch(self.inner.epoch)
     }
 
     /// Returns whether the content is a file or a tree.
     pub fn kind(&self) -> Kind {
-        Kind::wrap(self.0.kind)
+        Kind::wrap(self.inner.kind)
     }
 
     /// Returns the size of the content, in bytes.
     pub fn size(&self) -> u64 {
-        self.0.size
+        self.inner.size
     }
 
     /// Returns the verified digest of the content.
     pub fn digest(&self) -> Digest {
-        Digest(self.0.digest)
+        Digest(self.inner.digest)
+    }
+
+    /// Returns the size of the version as the cluster lists it, in bytes. See [`Loaded::version_digest`].
+    pub fn version_size(&self) -> Option<u64> {
+        self.stored.map(|(size, _)| size)
+    }
+
+    /// Returns the digest of the version as the cluster lists it, or `None` if that is no longer known. It differs from
+    /// [`Loaded::digest`] only if a directory that an agent has saved is loaded as a tar stream.
+    pub fn version_digest(&self) -> Option<Digest> {
+        self.stored.map(|(_, digest)| Digest(digest))
     }
 
     /// Returns the name of the node that owns the segment, if any does.
     pub fn owner(&self) -> Option<&str> {
-        node_name(&self.0.owner)
+        node_name(&self.inner.owner)
     }
 }

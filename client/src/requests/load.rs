@@ -7,6 +7,7 @@
 mod attributes;
 mod link;
 mod newest;
+mod stored;
 
 use std::time::Duration;
 

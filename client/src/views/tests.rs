@@ -118,15 +118,21 @@ fn load_prints_every_key() {
         copy: CopyId(Uuid::from_u128(4)),
         path: PathBuf::from("/n3/spool/x"),
     };
-    let view = Loaded::new(&loaded, Some(&loaded.path), None, Duration::from_millis(7));
+    let view = Loaded::new(&loaded, Some((8, loaded.digest)), Some(&loaded.path), None, Duration::from_millis(7));
     let expected = json!({
         "name": "db/main", "kind": "file", "version": 3, "epoch": 2, "size": 5, "digest": hex(), "owner": null,
         "claimed": false, "stale": true, "sources": [{"node": "n2", "bytes": 5}], "path": "/n3/spool/x",
-        "out": null, "elapsed_ms": 7,
+        "version_size": 8, "version_digest": hex(), "out": null, "elapsed_ms": 7,
     });
     assert_eq!(json(&view), expected);
     assert!(view.table().contains("may be out of date") && view.table().contains("/n3/spool/x"));
-    let view = Loaded::new(&loaded, Some(&loaded.path), Some("/app/state".as_ref()), Duration::ZERO);
+    let view = Loaded::new(
+        &loaded,
+        Some((8, loaded.digest)),
+        Some(&loaded.path),
+        Some("/app/state".as_ref()),
+        Duration::ZERO,
+    );
     assert_eq!((&json(&view)["path"], &json(&view)["out"]), (&json!("/n3/spool/x"), &json!("/app/state")));
     assert!(view.table().contains("/app/state") && !view.table().contains("/n3/spool/x"), "{}", view.table());
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::protocol::api;
+use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -93,6 +94,8 @@ pub struct Loaded<'a> {
     epoch: Epoch,
     size: u64,
     digest: String,
+    version_size: Option<u64>,
+    version_digest: Option<String>,
     owner: Option<&'a NodeName>,
     claimed: bool,
     stale: bool,
@@ -104,8 +107,14 @@ pub struct Loaded<'a> {
 
 impl<'a> Loaded<'a> {
     /// Creates the view. `path` is the location of the loaded data, or `None` if it was not kept. `out` is
-    /// the destination given with `--out`.
-    pub fn new(loaded: &'a api::Loaded, path: Option<&Path>, out: Option<&Path>, elapsed: Duration) -> Self {
+    /// the destination given with `--out`. `stored` has the version's size and digest, if they are known.
+    pub fn new(
+        loaded: &'a api::Loaded,
+        stored: Option<(u64, Digest)>,
+        path: Option<&Path>,
+        out: Option<&Path>,
+        elapsed: Duration,
+    ) -> Self {
         Self {
             name: &loaded.name,
             kind: loaded.kind,
@@ -113,6 +122,8 @@ impl<'a> Loaded<'a> {
             epoch: loaded.epoch,
             size: loaded.size,
             digest: loaded.digest.to_string(),
+            version_size: stored.map(|(size, _)| size),
+            version_digest: stored.map(|(_, digest)| digest.to_string()),
             owner: loaded.owner.as_ref(),
             claimed: loaded.claimed,
             stale: loaded.stale,
@@ -142,6 +153,9 @@ impl View for Loaded<'_> {
             },
             ("took", format!("{} ms", self.elapsed_ms)),
         ];
+        if let Some(digest) = self.version_digest.as_ref().filter(|digest| **digest != self.digest) {
+            rows.push(("stored", format!("as an image, with the digest {digest}")));
+        }
         if self.claimed {
             rows.push(("claimed", "yes".into()));
         }

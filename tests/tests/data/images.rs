@@ -37,6 +37,16 @@ fn every_load_of_an_image_gets_the_same_tar_stream() {
     let (path, tar) = (path_of(&loaded), fs::read(path_of(&loaded)).unwrap());
     assert_tar_of(&directory, &tar);
     assert_eq!((&loaded["size"], &loaded["digest"]), (&tar.len().into(), &files::digest(&path).into()));
+    let shown = cluster.show("n2", "state")["versions"][2].take();
+    let out = cluster.scratch().join("unpacked");
+    for more in [&[][..], &["--on", "n3"], &["--stale", "--out", "/dev/null"], &["--out", out.to_str().unwrap()]] {
+        let loaded = load(more).json();
+        assert_eq!(
+            (&loaded["version_size"], &loaded["version_digest"]),
+            (&shown["size"], &shown["digest"]),
+            "{more:?}"
+        );
+    }
     store::until_archived(&cluster, "n1", "state", 3);
     for more in [&[][..], &["--on", "n3"], &["--stale"], &["--from", "global"], &["--claim"]] {
         assert!(piped(more) == tar, "{more:?}");

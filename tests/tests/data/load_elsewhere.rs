@@ -93,6 +93,8 @@ fn command_line_loads_on_a_node_without_a_copy() {
         "sources",
         "path",
         "out",
+        "version_size",
+        "version_digest",
         "elapsed_ms",
     ];
     expected.sort_unstable();

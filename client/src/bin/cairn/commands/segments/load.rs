@@ -133,7 +133,7 @@ async fn load(
     let progress = ProgressLine::new();
     let options = LoadOptions {
         version,
-        on: args.on,
+        on: args.on.clone(),
         claim: args.claim,
         lease: args.lease,
         stale: args.stale,
@@ -172,7 +172,8 @@ async fn load(
         Some(out) if stale || !deliver::has_own_file(&loaded.path) => (!to_stream).then(|| out.clone()),
         _ => Some(loaded.path.clone()).filter(|path| deliver::has_own_file(path)),
     };
-    let view = views::Loaded::new(&loaded, path.as_deref(), shown.as_deref(), start.elapsed());
+    let stored = client.stored_form(&loaded, args.on).await;
+    let view = views::Loaded::new(&loaded, stored, path.as_deref(), shown.as_deref(), start.elapsed());
     if to_stdout {
         output.print_to_stderr(&view)?
     } else {
