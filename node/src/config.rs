@@ -196,7 +196,7 @@ impl Config {
             return Err(values.wrong("node.name", &format!("invalid value \"{GLOBAL}\""), hint));
         }
         let dir = node_dir(file, values.text("node.dir")?)?;
-        warnings.extend(file::check_paths(&values, file, &dir)?);
+        warnings.extend(file::path_warnings(&values, file, &dir)?);
         let zone = match values.text("node.zone")? {
             "" => name.to_string(),
             zone => zone.to_owned(),

@@ -34,8 +34,8 @@ pub fn with_port(text: &str, port: u16) -> String {
 /// Completes `HOST`, `HOST:PORT` or `unix:PATH`.
 pub fn complete(text: &str) -> String {
     match bare(text).strip_prefix("unix:").map(|socket| path::expand(socket.into())) {
-        Some(Ok(socket)) => format!("unix:{}", socket.display()),
-        _ => with_port(text, RPC_PORT),
+        Some(socket) => format!("unix:{}", socket.display()),
+        None => with_port(text, RPC_PORT),
     }
 }
 

@@ -1,17 +1,15 @@
 //! Paths with a `~` or a variable that no shell has expanded, as in `--out=~/db` or in a unit file.
 //!
-//! Such a component is taken literally if it exists, or if it follows `./`.
+//! Such a component is taken literally. That causes a warning, unless it follows `./`.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Replaces a leading `~/` by the home directory.
-///
-/// # Errors
-/// The path has a variable, or another form of `~`. A lone `~` is refused too, because a load would replace it.
-pub fn expand(mut path: PathBuf) -> Result<PathBuf, String> {
+/// Replaces a leading `~/` by the home directory, unless a file named `~` exists. A lone `~` stays too, because a load
+/// would replace the home directory.
+pub fn expand(mut path: PathBuf) -> PathBuf {
     if let Some(rest) = path.as_os_str().as_bytes().strip_prefix(b"~/")
         && path.file_name().is_some_and(|name| name != "~")
         && !exists(Path::new("~"))
@@ -19,18 +17,12 @@ pub fn expand(mut path: PathBuf) -> Result<PathBuf, String> {
     {
         path = OsStr::from_bytes(&[home.as_os_str().as_bytes(), rest].join(&b'/')).into();
     }
-    literal(path)
+    path
 }
 
-/// Works like [`expand`], for a path that must mean the same to another program or another user.
-///
-/// # Errors
-/// The path has a variable or a `~`.
-pub fn literal(path: PathBuf) -> Result<PathBuf, String> {
-    match unexpanded(&path).filter(|start| !exists(start)) {
-        Some(start) => Err(advice(start)),
-        None => Ok(path),
-    }
+/// Returns a warning if a shell would have expanded a part of `path`.
+pub fn warning(path: &Path) -> Option<String> {
+    unexpanded(path).map(|start| format!("{} is taken literally; {}", path.display(), advice(start)))
 }
 
 /// Returns `path` up to the last component that a shell would have expanded.
@@ -57,14 +49,14 @@ pub fn unexpanded(path: &Path) -> Option<&Path> {
 /// Returns how to correct the result of [`unexpanded`].
 pub fn advice(start: &Path) -> String {
     if starts_with_quote(start.as_os_str().as_bytes()) {
-        return "the quotes would become part of the path: remove them".into();
+        return "the quotes are part of the path: remove them".into();
     }
     let name = start.file_name().unwrap_or_default().display();
     format!("{name} is not expanded here: write the full path, or ./{name} for a file with that name")
 }
 
 /// Returns whether `path` exists, or is hidden from this user.
-pub fn exists(path: &Path) -> bool {
+fn exists(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 

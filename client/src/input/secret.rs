@@ -34,12 +34,23 @@ pub fn is_decorated(file: &[u8]) -> bool {
 /// # Errors
 /// The end of a sentence about the file.
 pub fn check_strength(file: &[u8]) -> Result<(), String> {
-    let count = match decode(file) {
-        Some(text) => bare(&text).split(|c: char| c.is_whitespace() || c == '\0').map(str::len).sum(),
-        None => file.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != 0).count(),
-    };
+    let count = significant_bytes(file, false);
     if count < SIGNIFICANT_BYTES_MIN {
         return Err(format!("has {count} bytes besides white space and zeros, but needs {SIGNIFICANT_BYTES_MIN}"));
     }
     Ok(())
+}
+
+/// Returns whether the secret is too weak even if its zeros count.
+pub fn is_blank(file: &[u8]) -> bool {
+    significant_bytes(file, true) < SIGNIFICANT_BYTES_MIN
+}
+
+fn significant_bytes(file: &[u8], counts_zeros: bool) -> usize {
+    match decode(file) {
+        Some(text) => {
+            bare(&text).split(|c: char| c.is_whitespace() || (c == '\0' && !counts_zeros)).map(str::len).sum()
+        }
+        None => file.iter().filter(|byte| !byte.is_ascii_whitespace() && (**byte != 0 || counts_zeros)).count(),
+    }
 }

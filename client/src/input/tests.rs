@@ -114,7 +114,7 @@ fn only_a_host_without_a_port_gets_the_default() {
 }
 
 #[test]
-fn unexpanded_component_is_refused_unless_it_exists() {
+fn unexpanded_component_is_taken_literally_with_a_warning() {
     for (text, name) in [
         ("~", "~"),
         ("~/", "~"),
@@ -124,16 +124,13 @@ fn unexpanded_component_is_refused_unless_it_exists() {
         ("job-$JOB_ID", "job-$JOB_ID"),
         ("/srv/$(POD)", "$(POD)"),
     ] {
-        assert!(path::expand(text.into()).unwrap_err().starts_with(&format!("{name} is not expanded")), "{text}");
+        assert_eq!(path::expand(text.into()), Path::new(text));
+        assert!(path::warning(Path::new(text)).unwrap().contains(&format!("; {name} is not expanded")), "{text}");
     }
     for text in ["-", "db/", "~draft.txt", "a/~/b", "./~/db", "/srv/./$HOME", "Outer$INNER.class", "$1", "c$"] {
         assert_eq!(path::unexpanded(Path::new(text)), None, "{text}");
     }
-    assert!(path::literal("\"/srv/db\"".into()).unwrap_err().contains("quotes"));
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir(dir.path().join("$DATA")).unwrap();
-    let below = dir.path().join("$DATA/new");
-    assert_eq!(path::expand(below.clone()), Ok(below));
+    assert!(path::warning(Path::new("\"/srv/db\"")).unwrap().contains("quotes"));
 }
 
 #[test]
@@ -154,6 +151,7 @@ fn padding_does_not_make_a_secret() {
         [" ".repeat(40), "\0".repeat(40), format!("{:^40}", "word"), format!("\"{:40}\"", ""), "\u{a0}".repeat(40)]
     {
         assert!(secret::check_strength(text.as_bytes()).is_err(), "{text:?}");
+        assert_eq!(secret::is_blank(text.as_bytes()), !text.contains('\0'), "{text:?}");
     }
     assert_eq!(secret::check_strength(&[[0x80; 30].as_slice(), b" \n"].concat()), Ok(()));
 }

@@ -261,8 +261,7 @@ pub fn named_file() -> Option<PathBuf> {
 fn path_in(variable: &str) -> Option<PathBuf> {
     let named = PathBuf::from(std::env::var_os(variable).filter(|path| !path.is_empty())?);
     let unquoted = named.to_str().filter(|_| !named.exists()).map(input::text::bare);
-    // Reading reports a path that cannot be expanded.
-    Some(unquoted.and_then(|text| input::path::expand(text.into()).ok()).unwrap_or(named))
+    Some(unquoted.map(|text| input::path::expand(text.into())).unwrap_or(named))
 }
 
 /// Returns the endpoints in the key of [`KEY_VARIABLE`], if it has any.

@@ -29,9 +29,9 @@ pub fn read_text(file: &Path) -> io::Result<String> {
     text::decode(&bytes).ok_or_else(|| io::Error::other("it is not a text in UTF-8"))
 }
 
-/// Refuses a `~` or a variable in a path, which would differ between the user who sets a node up and the user who runs
-/// it. Returns warnings instead if the path or the node in `dir` exists, because 0.2.0 took such paths literally.
-pub(super) fn check_paths(values: &Values, file: &Path, dir: &Path) -> Result<Vec<String>, ConfigError> {
+/// Returns a warning for each path with a `~`, a variable or quotes. They are taken literally, because an expansion
+/// would differ between the user who sets a node up and the user who runs it.
+pub(super) fn path_warnings(values: &Values, file: &Path, dir: &Path) -> Result<Vec<String>, ConfigError> {
     let beside = file.parent().unwrap_or(Path::new(""));
     let keys = [
         ("node.dir", "", beside),
@@ -44,9 +44,6 @@ pub(super) fn check_paths(values: &Values, file: &Path, dir: &Path) -> Result<Ve
         let value = values.text(key)?;
         let Some(start) = value.strip_prefix(scheme).map(Path::new).and_then(path::unexpanded) else { continue };
         let literal = base.join(start);
-        if !path::exists(&literal) && !path::exists(&dir.join("node.toml")) {
-            return Err(values.wrong(key, &format!("invalid value \"{value}\""), &path::advice(start)));
-        }
         let literal = std::path::absolute(&literal).unwrap_or(literal);
         warnings.push(format!("{key}: \"{value}\" is not expanded, so it refers to {}", literal.display()));
     }

@@ -63,16 +63,16 @@ fn oversized_configuration_is_refused_with_its_size_and_the_limit() {
 }
 
 #[test]
-fn unexpanded_path_is_refused_for_a_new_node_and_a_warning_for_an_existing_one() {
+fn unexpanded_path_is_taken_literally_with_a_warning() {
     let dir = TempDir::new().unwrap();
     let file = config(dir.path(), "");
     let with = |command, setting| cairnd(&[command, "--config", file.to_str().unwrap(), "--set", setting]);
-    for setting in
-        ["node.dir=~/data", "cluster.secret_file=$HOME/s", "listen.unix=${RUN}/s", "global.url=file:///$DIR"]
-    {
-        refused(&with("init", setting).output().unwrap(), 78, &["is not expanded"]);
+    for setting in ["node.dir=~/data", "node.dir=$DATA", "listen.unix=${RUN}"] {
+        let (code, stderr) = code_and_stderr(&with("init", setting).output().unwrap());
+        assert!(code == 0 && stderr.contains("is not expanded"), "{setting}: {stderr}");
     }
-    assert!(with("init", "node.dir=./~/data").output().unwrap().status.success());
+    let (code, stderr) = code_and_stderr(&cairnd(&["man", "$PAGES"]).current_dir(&dir).output().unwrap());
+    assert!(code == 0 && stderr.contains("$PAGES is taken literally"), "{stderr}");
     let log = dir.path().join("log");
     let _node = Running::start(&mut with("start", "node.dir=~/data"), &log, &dir.path().join("~/data/cairnd.sock"));
     assert!(fs::read_to_string(log).unwrap().contains("is not expanded"));

@@ -23,21 +23,29 @@ fn cairn(endpoint: &str, dir: &Path, line: &str) -> Command {
 }
 
 #[test]
-fn home_is_expanded_and_a_variable_is_refused() {
+fn home_is_expanded_and_a_variable_is_taken_literally() {
     let cluster = CLUSTER.get();
     let dir = tempfile::tempdir().unwrap();
-    let run = |line| Run::of(&mut cairn(&cluster.node("n1").endpoint, dir.path(), line));
+    let run = |line: &str| Run::of(&mut cairn(&cluster.node("n1").endpoint, dir.path(), line));
     fs::write(dir.path().join("state"), [7; 4096]).unwrap();
     run("save typed ~/state --timeout 2MIN").expect(0);
     run("load typed --out=~/part --range 1K:0.5KiB").expect(0);
     assert_eq!(fs::read(dir.path().join("part")).unwrap(), [7; 512]);
-    for line in ["load typed --out $OUT", "run typed --state $OUT/ -- true", "meta backup $OUT"] {
-        assert!(run(line).expect(2).stderr.contains("$OUT is not expanded"), "{line}");
-    }
-    run("run typed --state=~/db -- true").expect(2);
     fs::create_dir(dir.path().join("~")).unwrap();
-    assert!(run("load typed --out=~/literal").expect(0).stderr.contains("~ is taken literally"));
-    assert!(dir.path().join("~/literal").exists());
+    for (line, path) in [
+        ("load typed --out", "$OUT"),
+        ("load typed -o json --out", "${json}"),
+        ("load typed --out", "~/literal"),
+        ("meta backup", "$BACKUP"),
+    ] {
+        let stderr = run(&format!("{line} {path}")).expect(0).stderr;
+        assert!(stderr.contains(&format!("warning: {path} is taken literally")), "{stderr}");
+        assert!(dir.path().join(path).exists(), "{path}");
+    }
+    let agent = run("run typed -o json --state $STATE -- test -s $STATE").expect(0);
+    assert!(agent.stderr.starts_with("warning: $STATE is taken literally"), "{agent:?}");
+    let failed = run("load absent -o json --out $ABSENT").expect(3);
+    assert!(!failed.stderr.contains("warning"), "an error stays one document: {failed:?}");
 }
 
 #[test]

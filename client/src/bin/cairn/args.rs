@@ -35,7 +35,7 @@ use crate::globals::Globals;
 use crate::kubernetes::args::KubernetesCommand;
 use crate::terminal::output::{Format, Output};
 use crate::terminal::report::Report;
-use crate::values::{path, readings};
+use crate::values::{path, path_warnings, readings};
 
 /// Replicate application checkpoints across nodes and restore them after a failure.
 #[derive(Debug, Parser)]
@@ -45,6 +45,9 @@ pub(crate) struct Args {
     pub(crate) globals: Globals,
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Warnings about the command line that have not been printed yet.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -251,7 +254,7 @@ pub(crate) fn try_parse(parser: &mut clap::Command, words: &[OsString]) -> Resul
 }
 
 fn args_of(found: &clap::ArgMatches) -> Result<Args, clap::Error> {
-    let mut args = Args::from_arg_matches(found)?;
+    let mut args = Args { warnings: path_warnings(found), ..Args::from_arg_matches(found)? };
     match (&mut args.command, found.subcommand()) {
         (Command::Save(save), Some((_, found))) => {
             save.forget_foreign_epoch(found);

@@ -157,14 +157,37 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
     done.map_err(|report| if is_read_only { Report { outcome: Outcome::None, ..report } } else { report })
 }
 
+/// Runs a command, and prints the warnings about its command line. A program may parse stderr as one error, so with
+/// JSON output a command that ends by itself warns only after its success.
 async fn dispatch(
+    mut args: Args,
+    client: Client,
+    node: &NodeCache,
+    output: &Output,
+    waiting: &Waiting,
+) -> Result<u8, Report> {
+    let warnings = std::mem::take(&mut args.warnings);
+    let warn = || warnings.iter().for_each(|warning| output.warn(warning));
+    let is_resident = matches!(args.command, Command::Run(_) | Command::Attend(_) | Command::Follow(_));
+    let is_deferred = !output.has_notes() && !is_resident;
+    if !is_deferred {
+        warn();
+    }
+    let code = run_command(args, client, node, output, waiting).await?;
+    if is_deferred && code == 0 {
+        warn();
+    }
+    Ok(code)
+}
+
+async fn run_command(
     args: Args,
     client: Client,
     node: &NodeCache,
     output: &Output,
     waiting: &Waiting,
 ) -> Result<u8, Report> {
-    let Args { globals, command } = args;
+    let Args { globals, command, .. } = args;
     match command {
         Command::Save(args) => save::run(&client, node, *args, output).await,
         Command::Load(args) => load::run(&client, *args, output).await,

@@ -24,15 +24,15 @@ pub(crate) fn lease(text: &str) -> Result<Duration, String> {
 
 /// Returns the parser of a path that a user types.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(input::path::expand)
+    PathBufValueParser::new().map(input::path::expand)
 }
 
 /// Returns the parser of an application's state. The application might not expand the same `~`, and start empty.
 pub(crate) fn state_path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(input::path::literal)
+    PathBufValueParser::new()
 }
 
-/// Returns how each ambiguous duration or path of a command line is understood.
+/// Returns how each ambiguous duration of a command line is understood.
 pub(crate) fn readings(command: &clap::Command, found: &ArgMatches) -> Vec<String> {
     // The innermost command also has the global options.
     if let Some((name, found)) = found.subcommand() {
@@ -42,13 +42,17 @@ pub(crate) fn readings(command: &clap::Command, found: &ArgMatches) -> Vec<Strin
         let id = option.get_id().as_str();
         let reading = match option.get_value_names()?.first()?.as_str() {
             "TIME" | "TIME|never" | "WHEN" => time::reading(found.get_raw(id)?.next()?.to_str()?)?,
-            "PATH" => {
-                let start = input::path::unexpanded(found.try_get_one::<PathBuf>(id).ok()??)?;
-                format!("{} is taken literally, because a file with that name exists here", start.display())
-            }
             _ => return None,
         };
         Some(format!("--{} {reading}", option.get_long()?))
     };
     command.get_arguments().filter_map(reading).collect()
+}
+
+/// Returns a warning for each path of a command line that a shell would have expanded.
+pub(crate) fn path_warnings(found: &ArgMatches) -> Vec<String> {
+    if let Some((_, found)) = found.subcommand() {
+        return path_warnings(found);
+    }
+    found.ids().filter_map(|id| input::path::warning(found.try_get_one::<PathBuf>(id.as_str()).ok()??)).collect()
 }

@@ -69,8 +69,10 @@ impl DialError {
 
     /// Returns the suggested next step after this error at `endpoint`.
     fn hint(&self, endpoint: &str) -> String {
-        if let Some(Err(advice)) = endpoint.strip_prefix("unix:").map(|socket| path::literal(socket.into())) {
-            return advice;
+        if let Some(start) = endpoint.strip_prefix("unix:").and_then(|socket| path::unexpanded(socket.as_ref()))
+            && !start.exists()
+        {
+            return path::advice(start);
         }
         match self {
             Self::Address => correction(endpoint),

@@ -7,7 +7,7 @@ use cairn_node::config::{Config, split_address};
 use cairn_store::name::Name;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
 use crate::config_file;
@@ -295,12 +295,25 @@ fn peer(text: &str) -> Result<String, &'static str> {
 
 /// Returns the parser of a path that a user types.
 fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(input::path::expand)
+    PathBufValueParser::new().map(input::path::expand)
+}
+
+/// Returns a warning for each path of a command line that a shell would have expanded.
+fn path_warnings(found: &ArgMatches) -> Vec<String> {
+    if let Some((_, found)) = found.subcommand() {
+        return path_warnings(found);
+    }
+    found.ids().filter_map(|id| input::path::warning(found.try_get_one::<PathBuf>(id.as_str()).ok()??)).collect()
 }
 
 /// Parses the command line. On `Err`, the help or the error has been printed, and the value is the exit code.
 pub(crate) fn parse() -> Result<Args, u8> {
-    Args::try_parse().map_err(|error| {
+    let parsed = Args::command().try_get_matches().and_then(|found| {
+        let args = Args::from_arg_matches(&found)?;
+        output::warn(&path_warnings(&found), args.output);
+        Ok(args)
+    });
+    parsed.map_err(|error| {
         let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
         if asked || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             // If printing fails, there is nowhere to report that.

@@ -49,7 +49,7 @@ fn read_secret(config: &Config) -> Result<Option<Vec<u8>>, Failure> {
     let bytes = key::read_secret_file(path)?;
     let why = match secret::check_strength(&bytes) {
         _ if bytes.len() < FILE_BYTES_MIN => format!("has {} bytes, but needs {FILE_BYTES_MIN}", bytes.len()),
-        Err(why) if matches!(identity(&config.dir), Ok(None)) => why,
+        Err(why) if secret::is_blank(&bytes) && matches!(identity(&config.dir), Ok(None)) => why,
         _ => return Ok(Some(bytes)),
     };
     let hint = "create it once with `(umask 077; head -c 32 /dev/urandom > FILE)`, and copy it to every node";
