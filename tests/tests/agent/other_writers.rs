@@ -1,48 +1,71 @@
-//! A process outside the command writes the state, as a container does. The test plays that process.
+//! A process outside the command writes the state, as a container does.
 
 use std::fs::{self, File};
+use std::process::{Command, Stdio};
 
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::lines::{assert_refused, cairn};
-use cairn_tests::{Shared, mounts};
+use cairn_tests::{Cluster, Run, Shared, confined, mounts};
 use rustix::process::Signal;
 
 static CLUSTER: Shared = Shared::new(2, 0);
 
-fn keeps_the_name_while_a_file_is_open(capture: &str) {
-    let cluster = CLUSTER.get();
-    let state = |node: &str| cluster.scratch().join(format!("{capture}-on-{node}/"));
+/// Starts an owner on n1, whose command dies of SIGTERM, and a standby on n2.
+fn start(cluster: &Cluster, name: &str, capture: &str) -> [Agent; 2] {
+    let state = |node: &str| cluster.scratch().join(format!("{name}-on-{node}/"));
     let flags = ["--standby", "--replicas", "1", "--lease", "5m", "--capture", capture];
-    let start = |node| Agent::start(cluster.command(node, words(capture, &state(node), &flags, "exec sleep 1000")));
-    let open = || File::options().write(true).open(state("n1").join("data")).unwrap();
     fs::create_dir(state("n1")).unwrap();
     fs::write(state("n1").join("data"), "1").unwrap();
-    let mut owner = start("n1");
-    owner.until("started");
-    let mut standby = start("n2");
-    standby.until("standing_by");
+    [("n1", "started"), ("n2", "standing_by")].map(|(node, event)| {
+        let mut agent = Agent::start(cluster.command(node, words(name, &state(node), &flags, "exec sleep 1000")));
+        agent.until(event);
+        agent
+    })
+}
 
-    let file = open();
-    let moved = cairn(&cluster, "n1", &format!("move {capture} --to n2"));
-    assert_refused(moved, 4, &format!("process {} ", std::process::id()));
-    assert_eq!(owner.count("started"), 1);
-    drop(file);
+fn open(cluster: &Cluster, name: &str) -> File {
+    File::options().write(true).open(cluster.scratch().join(format!("{name}-on-n1/data"))).unwrap()
+}
+
+#[test]
+fn process_that_may_be_the_program_fails_a_move_and_a_stop() {
+    let cluster = CLUSTER.get();
+    let [mut owner, _standby] = start(&cluster, "left", "auto");
+    // It ends with its input, which `wait` closes.
+    let hold = || Command::new("cat").stdin(Stdio::piped()).stdout(open(&cluster, "left")).spawn().unwrap();
+    let mut holder = hold();
+    assert_refused(cairn(&cluster, "n1", "move left --to n2"), 4, "restarts once that process has ended");
+    holder.wait().unwrap();
     owner.until("started");
 
-    let _file = open();
+    let mut holder = hold();
     owner.signal(Signal::TERM);
-    assert_refused(owner.end(), 1, "open for writing");
-    assert_eq!(cairn(&cluster, "n1", &format!("show {capture}")).json()["owner"], "n1");
+    assert_refused(owner.end(), 1, &format!("process {} (cat)", holder.id()));
+    holder.wait().unwrap();
+    assert_refused(cairn(&cluster, "n2", "claim left"), 4, "n1");
 }
 
 #[test]
-fn open_file_fails_a_move_and_a_stop() {
-    keeps_the_name_while_a_file_is_open("auto");
-}
-
-#[test]
-fn open_file_on_a_closed_mount_fails_a_move_and_a_stop() {
-    if mounts::can_use_fuse() {
-        keeps_the_name_while_a_file_is_open("mount");
+fn idle_bystander_fails_a_move_but_neither_the_restart_nor_a_stop() {
+    let cluster = CLUSTER.get();
+    for capture in ["auto"].into_iter().chain(mounts::can_use_fuse().then_some("mount")) {
+        let [mut owner, _standby] = start(&cluster, capture, capture);
+        let _file = open(&cluster, capture);
+        assert_refused(cairn(&cluster, "n1", &format!("move {capture} --to n2")), 4, "open for writing");
+        owner.until("started");
+        owner.signal(Signal::TERM);
+        owner.end().expect(0);
     }
+}
+
+#[test]
+fn log_of_the_agent_has_no_other_writer() {
+    let cluster = CLUSTER.get();
+    let state = cluster.scratch().join("logged");
+    fs::create_dir(&state).unwrap();
+    let agent = cluster.command("n1", words("logged", &state, &["--replicas", "1", "--lease", "5m"], "true"));
+    let log = state.join("log");
+    let pipeline = ["sh", "-c", r#""$@" 2>&1 | tee "$0""#, log.to_str().unwrap()];
+    let text = Run::of(&mut confined::wrapped(&pipeline, &agent)).text();
+    assert!(text.contains("the lease was released") && !text.contains("(tee)"), "{text}");
 }

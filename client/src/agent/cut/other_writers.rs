@@ -17,14 +17,26 @@ use super::survey::Survey;
 use crate::agent::machine::OtherWriter;
 use crate::files::tree::shown;
 
+/// The position of the start time in `/proc/PID/stat`, after the name, and its unit.
+const START_FIELD: usize = 19;
+const TICK_MILLIS: u64 = 10;
+
 type Files<'a> = BTreeMap<&'a [u8], (FileStamp, WritingProcess)>;
 
 /// Returns a process that has a file open for writing, has changed one since the survey `saved`, or changes one before the
 /// state has been unchanged for the time `quiet`. Blocks.
-pub fn find_writer(source: &Source, saved: Option<&Survey>, quiet: Duration) -> Option<OtherWriter> {
+///
+/// `launched` is the time since boot from which the command may have had another process start the program, if it may have.
+pub fn find_writer(
+    source: &Source,
+    saved: Option<&Survey>,
+    quiet: Duration,
+    launched: Option<Duration>,
+) -> Option<OtherWriter> {
+    let logs = own_logs();
     let survey = || Survey::of(source, &Handles::of(&[]));
     let (begun, first) = (stamp::now(), survey());
-    let last_change = files_of(&first).values().map(|(stamp, _)| stamp.changed).max().unwrap_or_default();
+    let last_change = files_of(&first, &logs).values().map(|(stamp, _)| stamp.changed).max().unwrap_or_default();
     let hashes = first.hash_open(source);
     // The times do not show when a store into a memory map was made.
     let quiet_at = if hashes.is_empty() { last_change.min(begun) } else { begun } + quiet;
@@ -32,38 +44,59 @@ pub fn find_writer(source: &Source, saved: Option<&Survey>, quiet: Duration) -> 
         thread::sleep(quiet_at.saturating_sub(stamp::now()).min(quiet));
         survey()
     });
-    let (before, now) = (files_of(saved.unwrap_or(&first)), files_of(second.as_ref().unwrap_or(&first)));
+    let (before, now) =
+        (files_of(saved.unwrap_or(&first), &logs), files_of(second.as_ref().unwrap_or(&first), &logs));
     let path_of = |path: &[u8]| source.folder().join(shown(path));
     let differs = |path: &&&[u8]| before.get(*path).map(|file| file.0) != now.get(*path).map(|file| file.0);
     let changed = now.keys().chain(before.keys()).find(differs).map(|path| path_of(path));
     let Some((process, path)) = find_holder(&now) else {
         let description = format!("another process still writes {}", changed?.display());
-        return Some(OtherWriter { description, is_idle: false });
+        return Some(OtherWriter { description, is_idle: false, may_be_program: launched.is_some() });
     };
+    let started = process.as_deref().and_then(start_of);
+    let may_be_program = launched.is_some_and(|launched| started.is_none_or(|started| launched <= started));
+    let process = process.as_deref().map_or_else(|| "another process".into(), describe);
     let description = format!("{process} still has {} open for writing", path_of(path).display());
-    Some(OtherWriter { description, is_idle: changed.is_none() && hashes == first.hash_open(source) })
+    Some(OtherWriter { description, is_idle: changed.is_none() && hashes == first.hash_open(source), may_be_program })
 }
 
-/// Returns the files of a survey, except the one to which this process logs.
-fn files_of(survey: &Survey) -> Files<'_> {
-    let logs = [fstat(io::stdout()), fstat(io::stderr())].map(|log| Some(stamp::inode(&log.ok()?)));
-    let files = survey.files().filter(|(_, stamp, _)| !logs.contains(&Some(stamp.inode)));
+/// Returns the files of a survey, except for `logs`.
+fn files_of<'a>(survey: &'a Survey, logs: &[Inode]) -> Files<'a> {
+    let files = survey.files().filter(|(_, stamp, _)| !logs.contains(&stamp.inode));
     files.map(|(path, stamp, writer)| (path, (stamp, writer))).collect()
 }
 
-/// Returns the description of a process that has one of the files open for writing, and that file.
-fn find_holder<'a>(files: &Files<'a>) -> Option<(String, &'a [u8])> {
+/// Returns the files that receive the output of this process, directly or through a program like `tee`.
+fn own_logs() -> Vec<Inode> {
+    let outputs = [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten();
+    let mut logs: Vec<Inode> = outputs.map(|output| stamp::inode(&output)).collect();
+    let pipes: Vec<PathBuf> = logs.iter().map(|(_, number)| format!("pipe:[{number}]").into()).collect();
+    let readers =
+        processes().filter(|process| fs::read_link(process.join("fd/0")).is_ok_and(|input| pipes.contains(&input)));
+    logs.extend(readers.flat_map(|reader| Handles::written_by(&reader)));
+    logs
+}
+
+/// Returns a file that is open for writing, with the youngest process that has one open, if that is visible.
+fn find_holder<'a>(files: &Files<'a>) -> Option<(Option<PathBuf>, &'a [u8])> {
     let unproven = files.iter().filter(|(_, (_, writer))| *writer != WritingProcess::None);
     let unproven: BTreeMap<Inode, &[u8]> = unproven.map(|(path, (stamp, _))| (stamp.inode, *path)).collect();
     if unproven.is_empty() {
         return None;
     }
-    let visible = processes().find_map(|process| {
+    let visible = processes().filter_map(|process| {
         let path = Handles::written_by(&process).find_map(|inode| unproven.get(&inode))?;
-        Some((describe(&process), *path))
+        Some((Some(process), *path))
     });
     let hidden = || files.iter().find(|(_, (_, writer))| *writer == WritingProcess::Other);
-    visible.or_else(|| Some(("another process".into(), *hidden()?.0)))
+    visible.max_by_key(|(process, _)| process.as_deref().and_then(start_of)).or_else(|| Some((None, *hidden()?.0)))
+}
+
+/// Returns the time since boot by which a process had started.
+fn start_of(process: &Path) -> Option<Duration> {
+    let stat = fs::read_to_string(process.join("stat")).ok()?;
+    let ticks: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(START_FIELD)?.parse().ok()?;
+    Some(Duration::from_millis((ticks + 1) * TICK_MILLIS))
 }
 
 /// The processes that had files open for writing on a mount. After the unmount, the files below do not show them.
@@ -90,7 +123,8 @@ impl MountWriters {
     pub fn find(&self, path: &Path) -> Option<OtherWriter> {
         let process = describe(self.processes.iter().find(|process| writes_to(process, self.device))?);
         let description = format!("{process} still has a file in {} open for writing", path.display());
-        Some(OtherWriter { description, is_idle: true })
+        // Its descriptor is dead, so a new run is safe beside it.
+        Some(OtherWriter { description, is_idle: true, may_be_program: false })
     }
 }
 

@@ -104,6 +104,13 @@ impl Survey {
         }
     }
 
+    /// Returns whether the program's own processes have a file open for writing, other than a log.
+    pub fn is_written_by(&self, handles: &Handles) -> bool {
+        let written = handles.data_files();
+        let is_data = |file: &&Surveyed| file.used.writer == WritingProcess::Program { appends: false };
+        self.files.values().filter(is_data).any(|file| written.contains(&file.stamp.inode))
+    }
+
     /// Returns whether some entries could not be examined.
     pub fn is_partial(&self) -> bool {
         self.is_partial

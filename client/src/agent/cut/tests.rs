@@ -432,7 +432,7 @@ fn first_cut_becomes_a_patch_of_a_shorter_or_longer_version() {
 fn writer_that_has_closed_its_file_is_found_by_its_change() {
     let mut world = World::new(Kind::Tree);
     world.cut().unwrap();
-    let find = || find_writer(world.mirror.source(), Some(world.mirror.survey()), Duration::ZERO);
+    let find = || find_writer(world.mirror.source(), Some(world.mirror.survey()), Duration::ZERO, None);
     assert_eq!(find(), None);
     fs::write(world.at("late"), "1").unwrap();
     assert!(find().is_some_and(|writer| !writer.is_idle && writer.description.contains("state/late")));

@@ -279,6 +279,8 @@ pub struct OtherWriter {
     pub description: String,
     /// Whether it has a file open for writing, but was not seen to change anything.
     pub is_idle: bool,
+    /// Whether it may be the program itself, of which the command was only a client.
+    pub may_be_program: bool,
 }
 
 /// The files of the state that are open for writing, including databases.

@@ -137,11 +137,12 @@ impl Saving {
     }
 
     fn searched(mut self, context: &mut Context<'_>, writer: Option<OtherWriter>) -> Next<Self> {
-        if let Some(OtherWriter { description, is_idle }) = writer {
-            if !is_idle || self.is_abrupt() || self.task.is_some() {
-                return self.wait_for_writer(context, description);
+        if let Some(OtherWriter { description, is_idle, may_be_program }) = writer {
+            let may_be_program = may_be_program && self.is_abrupt();
+            if !is_idle || may_be_program || self.task.is_some() {
+                return self.wait_for_writer(context, description, may_be_program);
             }
-            // A viewer of a database opens it for writing too, and must not fail a job that has completed.
+            // A viewer of a database opens it for writing too, and must not fail a stop.
             let text = format!("warning: {description}, and its later writes are not saved");
             context.say(Topic::Ended, self.own.saves.version, text);
         }
@@ -150,21 +151,21 @@ impl Saving {
         self.leave(context, unsaved)
     }
 
-    fn wait_for_writer(mut self, context: &mut Context<'_>, why: String) -> Next<Self> {
+    fn wait_for_writer(mut self, context: &mut Context<'_>, why: String, may_be_program: bool) -> Next<Self> {
         self.own.saves.unsaved.hold(context, &why);
         if context.now < *self.writer_since.get_or_insert(context.now) + WRITER_WAIT {
             self.retry_at = Some(context.now + self.backoff.next_delay());
             return Next::Stay(self);
         }
-        // The writer may be the program itself, which must not run twice on the same files.
-        let restart = self.is_abrupt().then_some("; the command restarts once that process has ended");
+        // The program must not run twice on the same files.
+        let restart = may_be_program.then_some("; the command restarts once that process has ended");
         if self.task.take().is_some() {
             let text = format!("it stays where it is, because {why}{}", restart.unwrap_or_default());
             context.say(Topic::Waiting, self.own.saves.version, &text);
             context.act(Action::Decline(text));
             self.is_declined = true;
         }
-        if self.is_declined && restart.is_some() {
+        if self.is_declined && may_be_program {
             self.retry_at = Some(context.now + MUST_SAVE_INTERVAL);
             return Next::Stay(self);
         }

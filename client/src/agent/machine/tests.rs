@@ -335,6 +335,7 @@ impl Words<'_> {
             "writer" => Event::OtherWriter(Some(OtherWriter {
                 description: "process 9 writes".into(),
                 is_idle: self.has("idle"),
+                may_be_program: !self.has("bystander"),
             })),
             "after-saved" => Event::AfterSaved,
             "saved" => Event::Saved {

@@ -24,6 +24,7 @@ use cairn_client::agent::machine::{Capture, Cut, Look, OtherWriter, Print, Write
 use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
 use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client::protocol::lease::Moment;
 use cairn_client::requests::load::NewestVersion;
 use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
 use cairn_store::segment::Kind;
@@ -68,6 +69,10 @@ struct KnownFiles {
     synced_at: Duration,
     /// The processes under which the last mount was closed.
     mount_writers: MountWriters,
+    /// The first start of the command, since boot.
+    launched: Option<Duration>,
+    /// Whether the command was seen to write the state itself, so that it is no mere client of the program.
+    is_own_writer: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -139,6 +144,7 @@ impl StateReader {
         let source =
             (has_closed_version && self.setup.capture == Capture::Auto).then(|| self.setup.state.source()).flatten();
         let handles = Handles::of(&[]);
+        lock(&self.known).launched.get_or_insert(Moment::now().since_boot());
         // The command has not mapped any file yet.
         lock(&self.known).synced_at = handles.at;
         let surveyed = blocking(move |_| source.map(|source| Survey::of(&source, &handles).closed())).await;
@@ -197,6 +203,7 @@ impl StateReader {
             )]);
         }
         let mut known = lock(&self.known);
+        known.is_own_writer |= survey.is_written_by(&handles);
         print.sure &= survey.is_settled(handles.at, known.synced_at);
         let look = Look {
             sound: survey.has_only_databases(),
@@ -224,13 +231,20 @@ impl StateReader {
     /// Searches for a process that writes the state although the command has ended.
     pub(super) async fn find_writer(&self, quiet: Duration, since_save: bool) -> Option<OtherWriter> {
         let source = self.setup.state.source().filter(|_| !self.setup.state.is_blank())?;
-        let (saved, on_mount) = {
+        let (saved, on_mount, launched) = {
             let known = lock(&self.known);
-            (since_save.then(|| Arc::clone(&known.inspected)), known.mount_writers.clone())
+            (
+                since_save.then(|| Arc::clone(&known.inspected)),
+                known.mount_writers.clone(),
+                known.launched.filter(|_| !known.is_own_writer),
+            )
         };
-        let found =
-            blocking(move |_| find_writer(&source, saved.as_deref(), quiet).or_else(|| on_mount.find(&source.path)));
-        found.await.unwrap_or_else(|fault| Some(OtherWriter { description: fault.to_string(), is_idle: false }))
+        let found = blocking(move |_| {
+            find_writer(&source, saved.as_deref(), quiet, launched).or_else(|| on_mount.find(&source.path))
+        });
+        found.await.unwrap_or_else(|fault| {
+            Some(OtherWriter { description: fault.to_string(), is_idle: false, may_be_program: true })
+        })
     }
 
     /// Takes a cut.
