@@ -335,7 +335,7 @@ impl Words<'_> {
             "writer" => Event::OtherWriter(Some(OtherWriter {
                 description: "process 9 writes".into(),
                 is_idle: self.has("idle"),
-                may_be_program: !self.has("bystander"),
+                may_be_program: true,
             })),
             "after-saved" => Event::AfterSaved,
             "saved" => Event::Saved {

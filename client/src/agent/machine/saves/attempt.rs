@@ -331,6 +331,9 @@ impl Saves {
         new: Option<u64>,
         under_replicated: bool,
     ) {
+        // A periodic reread of the same files may find them closed only because the command has just crashed.
+        let is_same = new.is_none() && self.saved.is_some_and(|saved| saved.content == attempt.look.print.content);
+        let is_reread = is_same && attempt.goal == Goal::Interval;
         (self.version, self.saved) = (Some(version), Some(attempt.look.print));
         self.unsaved.prover.matched(self.version, &attempt.look);
         if self.on_trial.take().is_some() {
@@ -342,7 +345,7 @@ impl Saves {
             context.memory.set_snapshot(attempt.look.print.content);
             context.write();
         }
-        if !self.may_be_partial(attempt) {
+        if !self.may_be_partial(attempt) && !is_reread {
             self.good.set_whole(version);
         }
         let Some(bytes) = new else { return };
