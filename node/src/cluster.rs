@@ -8,6 +8,7 @@
 //!   `framing`: splits it into frames; [`commit_notices`]: spares a busy leader half of its messages;
 //! - [`identity`]: the node's cluster, id and incarnation; [`keyring`]: its secret keys; [`encrypted`]: connections
 //!   inside TLS;
+//! - `uptime`: the time since the last outage of the quorum;
 //! - [`planning`]: the planners' view of the replicated state.
 
 mod append;
@@ -25,6 +26,7 @@ pub mod planning;
 pub mod propose;
 mod reads;
 pub mod snapshot;
+mod uptime;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, PoisonError};
@@ -80,6 +82,8 @@ pub struct Cluster {
     members: Mutex<()>,
     /// The callers' shares of the table of replies.
     reply_shares: std::sync::Mutex<Shares>,
+    /// The time since the last outage of the quorum.
+    pub(crate) uptime: uptime::Uptime,
     /// The rounds of linearizable reads.
     reads: reads::Reads,
     /// The time of the last message from a leader.
@@ -113,6 +117,7 @@ impl Cluster {
             audit_repeats: Repeats::default(),
             members: Mutex::default(),
             reply_shares: std::sync::Mutex::default(),
+            uptime: uptime::Uptime::default(),
             reads: reads::Reads::default(),
             leader_heard: std::sync::Mutex::default(),
         }
@@ -148,6 +153,17 @@ impl Cluster {
     /// Returns the time of the last message from a leader, by this node's clock.
     pub fn leader_heard(&self) -> Option<Duration> {
         *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the last time at which this node had contact with a leader or, as the leader, with a majority.
+    pub(crate) fn quorum_seen(&self) -> Option<Duration> {
+        let Some(mut silence) = self.silence() else { return self.leader_heard() };
+        silence.insert(self.me(), Some(Duration::ZERO));
+        let metrics = self.raft_metrics.borrow_watched();
+        let silent = |voter| silence.get(&NodeId(voter)).copied().flatten().unwrap_or(Duration::MAX);
+        let mut voters: Vec<Duration> = metrics.membership_config.voter_ids().map(silent).collect();
+        voters.sort_unstable();
+        self.env.clock.now().checked_sub(*voters.get(voters.len() / 2)?)
     }
 
     /// Returns this node's id.

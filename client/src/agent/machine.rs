@@ -15,7 +15,7 @@
 //! [`Action`]s that it returns. The machine has no IO, clock or randomness.
 //!
 //! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `abandoning`, `leaving`: one phase each.
-//!   No phase imports another. `up`: the running command.
+//!   No phase imports another. `turn`: which agent claims first. `up`: the running command.
 //! - `transition`: the value with which a phase names its successor. `phase` starts that phase.
 //! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
 //!   that outlives it.
@@ -58,6 +58,7 @@ mod standby;
 #[cfg(test)]
 mod tests;
 mod transition;
+mod turn;
 mod up;
 
 pub use action::{Action, Exit, Note, Topic};

@@ -127,6 +127,9 @@ pub struct Activity {
     pub received: Option<Version>,
     /// Whether a standby fails to follow the name, for example on a full disk.
     pub is_stalled: bool,
+    /// Whether the agent is losing or has lost its lease, and will claim the name again for its unsaved files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_returning: bool,
     /// Whether a cluster manager decides when the agent takes over.
     pub is_managed: bool,
     /// Whether the agent is on its way to exit.

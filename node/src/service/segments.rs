@@ -6,6 +6,7 @@
 //! - [`show`]: lists and describes segments; [`watch`]: reports their changes as they are committed.
 
 mod agents;
+mod former_owner;
 pub(crate) mod orders;
 pub mod ownership;
 pub(crate) mod rollback;

@@ -13,7 +13,7 @@ use crate::agent::host::{Hook, Host};
 use crate::agent::machine::{Mark, Note, Print, Settings, Topic};
 use crate::connection::{Client, is_unknown_request};
 use crate::protocol::api::Error;
-use crate::protocol::api::agent::{SendReport, ShowSituation, Situation};
+use crate::protocol::api::agent::{FormerOwner, SendReport, ShowFormerOwner, ShowSituation, Situation};
 
 /// Longest time-out of one request. When it expires, the user is informed that the cluster does not reply.
 pub const REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -98,6 +98,11 @@ impl<'a, H: Host> Agent<'a, H> {
     pub(super) async fn situation(&self) -> Result<Situation, Error> {
         let request = ShowSituation { name: self.name().clone(), wait: self.anywhere.wait() };
         self.anywhere.send(&request).await.or_else(default_if_unknown)
+    }
+
+    pub(super) async fn former_owner(&self) -> Result<FormerOwner, Error> {
+        let request = ShowFormerOwner { name: self.name().clone(), wait: self.client.wait() };
+        self.client.send(&request).await.or_else(default_if_unknown)
     }
 
     pub(super) fn mark(&self) -> Option<Mark> {

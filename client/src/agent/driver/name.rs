@@ -14,6 +14,7 @@ use super::renewal::Keeper;
 use crate::agent::host::{Clock, Host};
 use crate::agent::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
 use crate::protocol::api::Code;
+use crate::protocol::api::agent::FormerOwner;
 use crate::protocol::fault::Fault;
 use crate::protocol::lease::Term;
 use crate::requests::claim::ClaimOptions;
@@ -62,8 +63,17 @@ impl<'a, H: Host> Follower<'a, H> {
         if let Err(fault) = looked.await {
             return Event::Failed(fault);
         }
-        let seen = standby.known().map(|known| seen(self.agent, known, standby.pins().clone()));
+        let mut seen = standby.known().map(|known| seen(self.agent, known, standby.pins().clone()));
         let here = if path { classify(self.agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
+        let may_take_over = path && !self.agent.config.settings.managed;
+        if let Some(expired @ Seen { owner: Some(_), ours: false, lease: None, .. }) = &mut seen
+            && may_take_over
+        {
+            match self.agent.former_owner().await {
+                Ok(former_owner) => expired.former_owner = former_owner,
+                Err(error) => return Event::Failed(error.into()),
+            }
+        }
         Event::Seen(seen, here)
     }
 
@@ -206,6 +216,7 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
         ours: known.owner.as_ref() == Some(agent.host.node()),
         owner: known.owner.clone(),
         lease: known.lease,
+        former_owner: FormerOwner::Gone,
         head: known.head,
         received: known.received,
         pinned,

@@ -10,6 +10,7 @@ use cairn_store::segment::{Epoch, Version};
 use rustix::process::Signal;
 
 use super::fall_back::History;
+use crate::protocol::api::agent::FormerOwner;
 use crate::protocol::fault::Fault;
 use crate::protocol::lease::{Moment, Term};
 
@@ -150,6 +151,8 @@ pub struct Seen {
     pub ours: bool,
     /// The remaining time of the owner's lease. `None`: there is no lease.
     pub lease: Option<Duration>,
+    /// The condition of the owner's agent, if that is another one and its lease has expired.
+    pub former_owner: FormerOwner,
     /// The newest version.
     pub head: Option<Version>,
     /// The newest version in this node's local storage.

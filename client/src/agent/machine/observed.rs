@@ -21,6 +21,8 @@ pub struct Observed {
     pub pause: Option<Duration>,
     /// Whether a request or a load has failed since the last load that succeeded.
     pub is_stalled: bool,
+    /// Whether the agent is losing or has lost its lease, and will claim the name again for its unsaved files.
+    pub is_returning: bool,
     /// Whether a cluster manager decides when the agent takes over.
     pub is_managed: bool,
     /// Whether the agent is on its way to exit.

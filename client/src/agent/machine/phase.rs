@@ -179,7 +179,12 @@ impl Machine {
 
     /// Returns the facts about the command to report to this agent's node.
     pub fn observed(&self) -> Observed {
-        Observed { is_managed: self.settings.managed, is_exiting: self.is_exiting(), ..self.observed }
+        let is_returning = match &self.phase {
+            Phase::Standby(standby) => standby.is_returning(),
+            Phase::Running(running) => self.settings.standby && running.is_losing_lease(),
+            _ => false,
+        };
+        Observed { is_managed: self.settings.managed, is_returning, is_exiting: self.is_exiting(), ..self.observed }
     }
 
     /// Returns the status to report to this agent's node.

@@ -125,6 +125,12 @@ impl Running {
         self.ending.is_some() && self.task.is_none()
     }
 
+    /// Returns whether the command is stopping or has stopped only for want of a lease.
+    pub(super) fn is_losing_lease(&self) -> bool {
+        let is_late = matches!(self.command, CommandState::Up(Up { late: true, .. }) | CommandState::Uncertain(_));
+        is_late && !self.is_exiting()
+    }
+
     /// Returns whether the command is running undisturbed, or waiting for its restart.
     pub(super) fn takes_tasks(&self) -> bool {
         matches!(&self.command, CommandState::Down(..) | CommandState::Up(Up { kill_at: None, lost: None, .. }))

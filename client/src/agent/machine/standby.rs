@@ -1,8 +1,7 @@
 //! Standby: the agent does not own the name.
 //!
 //! While another node holds the lease, each new version is loaded to this node and written to the path. When the
-//! lease has expired, each standby claims the name after a delay that grows with the number of versions it lacks, so
-//! the most up-to-date one wins.
+//! lease has ended, the agent claims the name in its [`Turn`].
 
 use std::time::Duration;
 
@@ -12,18 +11,18 @@ use cairn_store::segment::{Epoch, Version};
 use super::action::{Action, Exit, Topic};
 use super::context::{Context, RETRY_BACKOFF};
 use super::event::{Event, Here, Order, Seen};
+use super::mark::Held;
 use super::pins::{Good, STEADY};
 use super::transition::{Next, Transition};
+use super::turn::{Turn, Turns};
 use crate::connection::backoff::Backoff;
 use crate::protocol::api::{Code, Error};
 use crate::protocol::fault::Fault;
 
 /// Delay before an agent without state registers a new name, so that an agent with state can register it first.
 const REGISTER_DELAY: Duration = Duration::from_secs(1);
-/// Delay before a claim, for each version that this node lacks.
-const DELAY_PER_MISSING_VERSION: Duration = Duration::from_millis(300);
-/// Missing versions beyond this number add no delay.
-const MISSING_VERSIONS_MAX: u64 = 5;
+/// Interval at which the name is checked while its former owner has a head start.
+const DEFER_INTERVAL: Duration = Duration::from_millis(200);
 /// Delays before retrying a claim that was refused although no other node holds the lease. They start short, because a
 /// move to another node ends within moments.
 const REFUSED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(3));
@@ -36,6 +35,9 @@ const REFUSALS_MAX: u32 = 5;
 #[derive(Debug)]
 pub(super) struct Standby {
     step: StandbyStep,
+    turns: Turns,
+    /// Whether the path may have unsaved files of this agent's last ownership.
+    has_own_files: bool,
     /// A pending order to exit or to release the name. It waits for the reply to a claim, and for the state of a
     /// killed agent to be saved.
     leaving: Option<Order>,
@@ -64,6 +66,8 @@ pub(super) struct Standby {
     /// The epoch of the last refused claim.
     refused: Option<Option<Epoch>>,
     refused_backoff: Backoff,
+    /// Whether a rule, and not a faster node, was the reason for that refusal.
+    is_barred: bool,
 }
 
 #[derive(Debug)]
@@ -82,15 +86,6 @@ enum StandbyStep {
     Unpinning,
 }
 
-/// The next step for a name.
-#[derive(Debug, PartialEq, Eq)]
-enum Turn {
-    /// Keep following the name.
-    Follow,
-    /// Claim the name after this delay.
-    Claim(Duration),
-}
-
 impl Standby {
     pub(super) fn start(context: &mut Context<'_>) -> Self {
         context.epoch = None;
@@ -99,6 +94,9 @@ impl Standby {
         Self {
             step: StandbyStep::Looking,
             leaving: None,
+            turns: Turns::default(),
+            has_own_files: context.memory.mark.as_ref().is_some_and(|mark| mark.held != Held::Copy),
+            is_barred: false,
             promoted: !context.settings.managed || resumed,
             resumed,
             ordered: false,
@@ -118,6 +116,11 @@ impl Standby {
 
     pub(super) fn is_promoted(&self) -> bool {
         self.promoted
+    }
+
+    /// Returns whether other standbys should leave the name to this one.
+    pub(super) fn is_returning(&self) -> bool {
+        self.promoted && self.has_own_files && !self.is_barred
     }
 
     pub(super) fn received(&self) -> Option<Version> {
@@ -241,13 +244,19 @@ impl Standby {
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
         }
-        let turn = if self.promoted { turn(seen.as_ref()) } else { Turn::Follow };
+        self.has_own_files = matches!(here, Here::Ours { .. });
+        let turn = if self.promoted { self.turns.next(context.now, seen.as_ref(), here) } else { Turn::Follow };
         match (turn, &seen) {
             (Turn::Follow, Some(other)) if !context.settings.standby && !context.settings.managed => {
                 let error = leased(context, other, here);
                 return Next::exit(Exit::Fault(error.into()));
             }
             (Turn::Follow, other) => self.follow(context, other.as_ref(), here),
+            (Turn::Defer, _) => {
+                let text = "standing by: the lease has expired, but its holder may have unsaved files and goes first";
+                context.say_once(Topic::StandingBy, None, text);
+                self.step = StandbyStep::Pausing(context.now + DEFER_INTERVAL);
+            }
             (Turn::Claim(_), None) if context.settings.managed && here == Here::Nothing => {
                 return Next::Enter(Transition::Expecting);
             }
@@ -363,6 +372,7 @@ impl Standby {
         // A second refusal in the same epoch cannot be due to another node claiming first.
         let again = self.refused.replace(epoch) == Some(epoch);
         self.refusals += 1;
+        self.is_barred = again;
         if !context.settings.standby && !context.settings.managed {
             if again {
                 return Next::exit(Exit::Fault(fault));
@@ -419,18 +429,6 @@ fn receive(context: &mut Context<'_>, seen: &Seen, to_path: bool) {
 /// cluster manager controls the path.
 fn may_replace(context: &Context<'_>, here: Here) -> bool {
     context.settings.managed || here != Here::Foreign
-}
-
-/// Decides whether this agent follows the name or claims it.
-fn turn(seen: Option<&Seen>) -> Turn {
-    let Some(seen) = seen else { return Turn::Claim(Duration::ZERO) };
-    // A lease held by this node belonged to an earlier agent that has exited: each node runs one agent per name.
-    if seen.lease.is_some() && !seen.ours {
-        return Turn::Follow;
-    }
-    let number = |version: Option<Version>| version.map_or(0, |version| version.0);
-    let missing = number(seen.head).saturating_sub(number(seen.received)).min(MISSING_VERSIONS_MAX);
-    Turn::Claim(DELAY_PER_MISSING_VERSION * u32::try_from(missing).unwrap_or(u32::MAX))
 }
 
 fn leased(context: &Context<'_>, seen: &Seen, here: Here) -> Error {

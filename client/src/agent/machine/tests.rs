@@ -14,7 +14,7 @@ use cairn_store::segment::{Ack, Epoch, Version};
 use cairn_store::time::WallTime;
 
 use super::*;
-use crate::protocol::api::agent::Situation;
+use crate::protocol::api::agent::{FormerOwner, Situation};
 use crate::protocol::api::{Code, Error};
 use crate::protocol::fault::{Fault, FileFault};
 
@@ -237,6 +237,11 @@ impl Words<'_> {
             ours: self.get("owner") == Some("n1"),
             owner,
             lease: self.get("lease").map(time),
+            former_owner: match self.get("former") {
+                Some("returning") => FormerOwner::Returning,
+                Some("silent") => FormerOwner::Silent,
+                _ => FormerOwner::Gone,
+            },
             head: self.version("head"),
             received: self.version("received"),
             pinned: versions(self.get("pinned").unwrap_or_default()),

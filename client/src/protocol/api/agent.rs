@@ -63,3 +63,25 @@ pub struct Deputy {
     /// Its RPC address.
     pub endpoint: String,
 }
+
+/// A request for the [`FormerOwner`] of a name whose lease has expired.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShowFormerOwner {
+    /// The segment's name.
+    pub name: Name,
+    /// Longest time to wait for a quorum.
+    pub wait: Duration,
+}
+
+/// The condition of an agent whose lease has expired, on which a standby decides whether to claim the name (R24).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FormerOwner {
+    /// It is about to claim the name for its unsaved files, or has had no time to do so since an outage of the quorum.
+    Returning,
+    /// Its node is marked as up, but has not replied.
+    Silent,
+    /// It is dead or cut off, has nothing to save, or may not own the name.
+    #[default]
+    Gone,
+}

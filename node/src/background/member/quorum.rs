@@ -1,4 +1,4 @@
-//! Logs why there is no quorum while a majority of the voters is unreachable.
+//! Records when there is a quorum, and logs why there is none while a majority of the voters is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,13 @@ const SILENT_FOR: Duration = Duration::from_secs(5);
 /// Interval between log lines.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 
-/// Logs the reason for a lost quorum until the node stops.
+/// Watches the quorum until the node stops.
 pub async fn report(core: Arc<Core>) {
     let mut lines = Lines::default();
     while !core.stop.is_set() {
+        if let Some(at) = core.cluster.quorum_seen() {
+            core.cluster.uptime.confirm(at);
+        }
         let reason = core.cluster.explain_no_quorum();
         if lines.is_due(reason.is_some(), core.env.clock.now())
             && let Some(reason) = reason

@@ -1,6 +1,6 @@
 //! The requests about segments, each with the right that it needs.
 
-use cairn_client::protocol::api::agent::{SendReport, ShowSituation};
+use cairn_client::protocol::api::agent::{SendReport, ShowFormerOwner, ShowSituation};
 use cairn_client::protocol::api::apps::ListApps;
 use cairn_client::protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client::protocol::api::short::ShowSegment;
@@ -182,6 +182,13 @@ impl Handle for SendReport {
         let right: &[Right] = if self.report.right() == Right::Save { &[Right::Save] } else { &[Right::Claim] };
         let asked = service.change_of("agent report", right, &self.name, &mut self.request);
         service.guard(asked, service.record_report(self)).await
+    }
+}
+
+impl Handle for ShowFormerOwner {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("show former owner", &[Right::Claim]).on(&self.name);
+        service.guard(asked, service.show_former_owner(self)).await
     }
 }
 

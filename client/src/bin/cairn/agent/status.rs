@@ -142,6 +142,7 @@ impl StatusWriter {
                 pause_ms: command.pause.map(millis),
                 received,
                 is_stalled: command.is_stalled,
+                is_returning: command.is_returning,
                 is_managed: command.is_managed,
                 is_exiting: command.is_exiting,
             }),
