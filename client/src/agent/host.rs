@@ -159,6 +159,9 @@ pub trait StateFiles {
     /// Returns whether there is no state yet. An empty directory may count as none.
     fn is_blank(&self) -> bool;
 
+    /// Returns whether the state is a *bare* directory: the names of all its entries start with a dot.
+    fn is_bare(&self) -> bool;
+
     /// Returns the size in bytes, if it is known without reading the state.
     fn size(&self) -> Option<u64>;
 

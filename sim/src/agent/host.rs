@@ -199,6 +199,10 @@ impl StateFiles for SimHost {
         self.kind().is_none()
     }
 
+    fn is_bare(&self) -> bool {
+        false
+    }
+
     fn size(&self) -> Option<u64> {
         self.site.home.read().map(|bytes| bytes.len() as u64)
     }

@@ -200,7 +200,7 @@ async fn classify<H: Host>(
     let size = known.and_then(|known| known.size);
     let can_be = has_copy || host.size().is_none_or(|here| Some(here) == size);
     let digest = if newest.is_some() && can_be && !host.has_log() { agent.digest(print).await } else { None };
-    let here = Mark::judge(mark.as_ref(), Found::State { digest, print }, seen, newest);
+    let here = Mark::judge(mark.as_ref(), Found::State { digest, print, is_bare: host.is_bare() }, seen, newest);
     if matches!(here, Here::Ours { .. }) && newest.is_some() && host.is_volatile() {
         return (Here::Outdated, Some(print));
     }

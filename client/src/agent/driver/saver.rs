@@ -98,7 +98,7 @@ impl<'a, H: Host> Saver<'a, H> {
         }
         let look = host.look(true).await;
         let newest = self.newest.lock().await;
-        let look = look.map(|look| Look { follows_cut: newest.is_cut(), ..look });
+        let look = look.map(|look| Look { follows_cut: newest.is_cut(), is_bare: !live && host.is_bare(), ..look });
         if live && settings.live_snapshot {
             // Only the snapshot command can show whether the state has changed.
             let look = look.unwrap_or(Look::new(Print { file: 0, content: 0, sure: false }, Writer::None));

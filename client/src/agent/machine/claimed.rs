@@ -1,7 +1,8 @@
 //! Claimed: the agent owns the name, and writes the newest version to the path before it starts the command.
 //!
 //! State left by this agent's last command is kept if no other node has owned the name since, because it is newer
-//! than the newest version. If the name has no versions, the state at the path becomes the first one.
+//! than the newest version. It is saved before the command starts, unless a crash may have torn it (R24). If the name
+//! has no versions, the state at the path becomes the first one.
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use super::event::{Event, Here, Lease, Order};
 use super::own::Own;
 use super::pins::Good;
 use super::saves::{Goal, SaveProgress, Saves};
+use super::settings::Capture;
 use super::transition::{Departure, LastSave, Next, Transition};
 use crate::connection::backoff::Backoff;
 use crate::protocol::fault::Fault;
@@ -44,21 +46,24 @@ enum ClaimedStep {
 
 impl Claimed {
     pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>, here: Here) -> Next<Self> {
-        let own = Own::start(context, epoch, head);
+        let mut own = Own::start(context, epoch, head);
+        let here = recognise(context, &mut own.saves, here);
         Self::with(context, own, here)
     }
 
     /// Starts again from `head` or from newer local state, after an operator's task.
     pub(super) fn resume(context: &mut Context<'_>, mut own: Own, head: Option<Version>, here: Here) -> Next<Self> {
-        let is_rolled_back = head != own.saves.version;
-        let good = if is_rolled_back { Good::new(context) } else { own.saves.good.continued(context) };
-        *own.saves = Saves::new(head, good, context.settings.every);
+        *own.saves = Saves::new(head, Good::new(context), context.settings.every);
         Self::with(context, own, here)
     }
 
     fn with(context: &mut Context<'_>, mut own: Own, here: Here) -> Next<Self> {
-        if let Here::Ours { doubtful } = here {
+        if let Here::Ours { doubtful, is_edited } = here {
             own.saves.set_crashed(doubtful);
+            own.saves.good.inherit(own.saves.version);
+            if let Some(head) = own.saves.version.filter(|_| is_edited) {
+                own.saves.good.expect_edit(head);
+            }
         }
         Self::new(context, own, here).prepare(context)
     }
@@ -78,9 +83,9 @@ impl Claimed {
     fn prepare(mut self, context: &mut Context<'_>) -> Next<Self> {
         self.begun = context.now;
         match (self.here, self.own.saves.version) {
-            (Here::Nothing, None) | (Here::Ours { doubtful: Some(_) }, Some(_)) => return self.settle(context),
+            (Here::Nothing, None) | (Here::Ours { doubtful: Some(_), .. }, Some(_)) => return self.settle(context),
             // Save the first state, or the unsaved last state of a command that exited cleanly.
-            (_, None) | (Here::Ours { doubtful: None }, Some(_)) => {
+            (_, None) | (Here::Ours { doubtful: None, .. }, Some(_)) => {
                 self.step = ClaimedStep::SavingFirst;
                 self.own.saves.begin(context, Goal::Finished);
             }
@@ -129,9 +134,14 @@ impl Claimed {
             (ClaimedStep::Receiving, Event::Failed(fault)) => return self.failed(context, fault),
             (ClaimedStep::SavingFirst, event) => match self.own.saves.handle(context, event) {
                 SaveProgress::Pending => {}
-                SaveProgress::Done | SaveProgress::Held(_) => return self.settle(context),
+                SaveProgress::Done => return self.saved_first(context),
+                SaveProgress::Held(_) => return self.end_first_save(context),
+                // The commits of fsyncs would not wait for the pin.
+                SaveProgress::Failed(fault) if self.here == Here::EDITED && self.own.saves.good.lacks_pin() => {
+                    return self.failed(context, fault);
+                }
                 // Later saves may succeed.
-                SaveProgress::Failed(_) if self.own.saves.version.is_some() => return self.settle(context),
+                SaveProgress::Failed(_) if self.own.saves.version.is_some() => return self.end_first_save(context),
                 SaveProgress::Failed(fault) => return self.failed(context, fault),
                 SaveProgress::Lost(fault) => return Next::lost(epoch, &fault.to_string(), false),
             },
@@ -140,10 +150,27 @@ impl Claimed {
         Next::Stay(self)
     }
 
+    fn saved_first(mut self, context: &mut Context<'_>) -> Next<Self> {
+        if let (Here::EDITED, Some(version)) = (self.here, self.own.saves.version) {
+            self.own.saves.good.set_edit_saved(version);
+            self.own.saves.good.record(context);
+        }
+        self.end_first_save(context)
+    }
+
+    fn end_first_save(mut self, context: &mut Context<'_>) -> Next<Self> {
+        let saves = &mut self.own.saves;
+        if saves.is_stopped {
+            self.here = saves.take_back_stop();
+            saves.good.inherit(saves.version);
+        }
+        self.settle(context)
+    }
+
     /// Releases the name before the command has started. State that is newer than the newest version is saved first.
     fn leave(self, order: Order) -> Next<Self> {
         match (order, self.here) {
-            (Order::End(_), Here::Ours { doubtful: Some(_) }) => {
+            (Order::End(_), Here::Ours { doubtful: Some(_), .. }) => {
                 Next::save(self.own, LastSave::Exit(Goal::Killed, Exit::Done))
             }
             (Order::End(_), Here::Ours { .. }) => Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done)),
@@ -189,4 +216,17 @@ impl Claimed {
             _ => Next::Stay(self),
         }
     }
+}
+
+/// Refines the origin of this agent's own files with the facts that the mark lacks.
+fn recognise(context: &Context<'_>, saves: &mut Saves, here: Here) -> Here {
+    let Here::Ours { doubtful, .. } = here else { return here };
+    let stop = context.memory.unsaved_stop.filter(|stop| doubtful.is_some_and(|print| print.content == stop.content));
+    if let Some(stop) = stop {
+        saves.resume_stop(stop);
+        return Here::ours(None);
+    }
+    // Without a saved stop, an edit cannot be ruled out. In the other modes, the base's pin covers that case.
+    let is_unknown = context.memory.mark.as_ref().is_some_and(|mark| mark.left.is_none());
+    if is_unknown && context.settings.capture == Capture::Sync { Here::EDITED } else { here }
 }

@@ -181,11 +181,23 @@ pub enum Here {
     Ours {
         /// The state's fingerprint if the command did not exit cleanly, in which case it may be partially written.
         doubtful: Option<Print>,
+        /// Whether the state was changed after the last save of a stop.
+        is_edited: bool,
     },
     /// A state of this name that another node has since superseded.
     Outdated,
     /// A state without a mark. It belongs to another application, or predates the use of the name here.
     Foreign,
+}
+
+impl Here {
+    /// This agent's state, with changes that were made while it was stopped.
+    pub(super) const EDITED: Self = Self::Ours { doubtful: None, is_edited: true };
+
+    /// Returns this agent's state as its command has left it.
+    pub(super) fn ours(doubtful: Option<Print>) -> Self {
+        Self::Ours { doubtful, is_edited: false }
+    }
 }
 
 /// The deadlines of a lease.
@@ -323,6 +335,8 @@ pub struct Look {
     pub has_database: bool,
     /// Whether the newest version is a cut.
     pub follows_cut: bool,
+    /// Whether the command has ended and left a directory without a visible entry.
+    pub is_bare: bool,
     /// Whether the state is a single file, and the command has kept writing to a side file that is not saved.
     pub has_side_file: bool,
     /// Whether a cut costs only its changes, whereas a copy costs the whole state.
@@ -340,6 +354,7 @@ impl Look {
             open,
             has_database: false,
             follows_cut: false,
+            is_bare: false,
             has_side_file: false,
             prefers_cut: false,
         }

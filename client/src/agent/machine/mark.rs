@@ -32,6 +32,12 @@ pub struct Mark {
     /// The newest pinned version that is known to be good.
     #[serde(default)]
     pub good: Option<Version>,
+    /// The pinned version from which the command has started, while newer ones may be partially written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<Version>,
+    /// The pinned versions that were the newest when the state was changed during a stop.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub before_edits: BTreeSet<Version>,
     /// The path's fingerprint when a command's snapshot was last saved. Until it changes, the newest version is newer
     /// than the path.
     #[serde(default)]
@@ -53,6 +59,9 @@ pub struct Left {
     pub epoch: Epoch,
     /// The [`Print::content`] of the path.
     pub content: u64,
+    /// Whether the command has left a [bare](crate::agent::host::StateFiles::is_bare) directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bare: bool,
 }
 
 /// The last writer of a state.
@@ -78,13 +87,32 @@ pub enum Found {
         digest: Option<Digest>,
         /// The state's fingerprint.
         print: Print,
+        /// Whether it is a directory without a visible entry.
+        is_bare: bool,
     },
 }
 
 impl Mark {
+    /// Returns a mark without pins or fingerprints.
+    pub fn new(name: Name, epoch: Epoch, held: Held) -> Self {
+        Self {
+            name,
+            epoch,
+            claiming: false,
+            held,
+            digest: None,
+            good: None,
+            base: None,
+            before_edits: BTreeSet::new(),
+            snapshot: None,
+            left: None,
+            pins: BTreeSet::new(),
+        }
+    }
+
     /// Returns the origin of the state at the path. `newest` is the digest of the newest version.
     pub fn judge(mark: Option<&Self>, found: Found, seen: Option<&Seen>, newest: Option<Digest>) -> Here {
-        let Found::State { digest, print } = found else { return Here::Nothing };
+        let Found::State { digest, print, is_bare } = found else { return Here::Nothing };
         if digest.is_some() && digest == newest {
             return Here::Newest;
         }
@@ -97,10 +125,14 @@ impl Mark {
         if mark.held == Held::Copy {
             return if digest.is_some() && digest == mark.digest { Here::Copy } else { superseded };
         }
-        if seen.is_none_or(|seen| mark.is_current(seen)) {
-            Here::Ours { doubtful: (mark.held == Held::Running).then_some(print) }
-        } else {
-            superseded
+        if seen.is_some_and(|seen| !mark.is_current(seen)) {
+            return superseded;
+        }
+        match mark.left.filter(|left| left.content != print.content && newest.is_some()) {
+            // `rm -r DIR/*` leaves the hidden files.
+            Some(left) if is_bare && !left.is_bare => Here::Outdated,
+            Some(_) => Here::EDITED,
+            None => Here::ours((mark.held == Held::Running).then_some(print)),
         }
     }
 

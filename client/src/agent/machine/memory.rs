@@ -22,11 +22,24 @@ pub(super) struct Memory {
     pub(super) resumed: bool,
     /// The reason why the last order has not completed, or why the ownership ended.
     pub(super) trouble: Option<String>,
+    /// The end of the last command, if the loss of the lease has prevented its last save.
+    pub(super) unsaved_stop: Option<UnsavedStop>,
+}
+
+/// The state of a stopped command that is fit to be saved. It is not in the mark, because the files are not synced.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnsavedStop {
+    /// The [`Print::content`] of the path.
+    pub(super) content: u64,
+    /// Whether the command may have been in the middle of a write.
+    pub(super) is_interrupted: bool,
+    /// Whether its state was captured by cuts.
+    pub(super) is_captured: bool,
 }
 
 impl Memory {
     pub(super) fn new(name: Name, mark: Option<Mark>, resumed: bool) -> Self {
-        Self { name, written: mark.clone(), mark, segment: None, resumed, trouble: None }
+        Self { name, written: mark.clone(), mark, segment: None, resumed, trouble: None, unsaved_stop: None }
     }
 
     /// Returns the mark if it has changed since it was last written, and records it as written.
@@ -44,13 +57,6 @@ impl Memory {
     pub(super) fn set_pins(&mut self, pins: BTreeSet<Version>) {
         if let Some(mark) = &mut self.mark {
             mark.pins = pins;
-        }
-    }
-
-    /// Records the newest pinned version that is known to be good.
-    pub(super) fn set_good(&mut self, good: Option<Version>) {
-        if let Some(mark) = &mut self.mark {
-            mark.good = good;
         }
     }
 
@@ -101,18 +107,17 @@ impl Memory {
     }
 
     /// Records that the last state of a command is saved, so that a newer version may replace it without a copy.
-    pub(super) fn set_left(&mut self, epoch: Epoch, print: Print) {
+    pub(super) fn set_left(&mut self, epoch: Epoch, print: Print, is_bare: bool) {
         // A state that could not be examined has the fingerprint 0.
         if let (Some(mark), Some(segment), 1..) = (&mut self.mark, self.segment, print.content) {
-            mark.left = Some(Left { segment, epoch, content: print.content });
+            mark.left = Some(Left { segment, epoch, content: print.content, is_bare });
         }
     }
 
     fn set(&mut self, epoch: Epoch, held: Held, digest: Option<Digest>) {
-        let before = self.mark.take();
-        let left = before.as_ref().and_then(|mark| mark.left).filter(|_| held == Held::Copy);
-        let (good, snapshot, pins) = before.map(|mark| (mark.good, mark.snapshot, mark.pins)).unwrap_or_default();
         let name = self.name.clone();
-        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, good, snapshot, left, pins });
+        let before = self.mark.take().unwrap_or_else(|| Mark::new(name.clone(), epoch, held));
+        let left = before.left.filter(|_| held == Held::Copy);
+        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, left, ..before });
     }
 }

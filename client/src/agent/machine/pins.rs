@@ -8,6 +8,8 @@
 //! - *before the crash*: the last version that the command is known to have worked with. The states of a crash loop
 //!   would otherwise displace it.
 //! - *skipped*: the agent rolled back past it, because the command kept failing.
+//! - *before an edit*: the newest version when the state was changed during a stop. A command that runs well does not
+//!   show that the change was intended, so only later edits and later owners remove this pin.
 //! - *inherited*: pinned for an earlier ownership or run, and kept until a command has run successfully since. Newer
 //!   versions may be partially written.
 
@@ -25,11 +27,13 @@ pub(super) const STEADY: Duration = Duration::from_secs(60);
 
 /// Maximum number of inherited pins. The oldest are kept, because partially written versions are the newest.
 const INHERITED_MAX: usize = 2;
+/// Number of edits whose previous versions stay pinned.
+const EDITS_MAX: usize = 2;
 
 /// The versions that should be pinned, and those that are.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Good {
-    /// Whether the agent never goes back, and so pins nothing.
+    /// Whether the agent never goes back, and so pins only the versions before edits.
     needs_none: bool,
     proven: Option<Version>,
     nominee: Option<Version>,
@@ -40,6 +44,7 @@ pub(super) struct Good {
     before_crash: Option<Version>,
     skipped: Option<Version>,
     inherited: BTreeSet<Version>,
+    before_edits: BTreeSet<Version>,
     /// Whether a version that may be partially written is being saved, or was saved after `whole`.
     unfinished: bool,
     /// Pinned by this agent.
@@ -55,25 +60,56 @@ pub(super) struct Good {
 impl Good {
     /// Restores the pins recorded in the mark.
     pub(super) fn new(context: &Context<'_>) -> Self {
-        let mark = context.memory.mark.as_ref();
-        let (proven, asked) = mark.map(|mark| (mark.good, mark.pins.clone())).unwrap_or_default();
-        let inherited = asked.iter().take(INHERITED_MAX).copied().collect();
-        Self { proven, inherited, asked, needs_none: context.settings.capture == Capture::Sync, ..Self::default() }
+        let none = Self { needs_none: context.settings.capture == Capture::Sync, ..Self::default() };
+        let Some(mark) = &context.memory.mark else { return none };
+        let base = mark.base.filter(|base| mark.pins.contains(base));
+        let before_edits = &mark.before_edits & &mark.pins;
+        let inherited = mark.pins.difference(&before_edits).take(INHERITED_MAX).copied().chain(base).collect();
+        Self {
+            proven: mark.good,
+            base,
+            unfinished: base.is_some(),
+            before_edits,
+            inherited,
+            asked: mark.pins.clone(),
+            ..none
+        }
     }
 
-    /// Works like [`Good::new`], after a task that was given up. The base may be the newest complete version, and the
-    /// mark does not distinguish it from other pins.
-    pub(super) fn continued(&self, context: &Context<'_>) -> Self {
-        Self { base: self.base, ..Self::new(context) }
+    /// Writes the pins into the mark, with the roles that the next ownership or agent must know.
+    pub(super) fn record(&self, context: &mut Context<'_>) {
+        if let Some(mark) = &mut context.memory.mark {
+            mark.pins = self.own();
+            mark.good = self.proven.max(self.whole.filter(|_| self.unfinished));
+            mark.base = self.base.filter(|_| self.unfinished);
+            mark.before_edits.clone_from(&self.before_edits);
+        }
+        context.write();
     }
 
-    /// Returns the newest pinned version that is known to be good, for the mark.
-    pub(super) fn known(&self) -> Option<Version> {
-        self.proven.max(self.whole.filter(|_| self.unfinished))
+    /// Keeps `head`, on which the files of an earlier run are based, until a command has run well.
+    pub(super) fn inherit(&mut self, head: Option<Version>) {
+        self.base = self.base.or(head);
+        self.inherited.extend(head);
     }
 
-    /// Returns this agent's pins, for the mark.
-    pub(super) fn own(&self) -> BTreeSet<Version> {
+    /// Keeps `head`, because a state that was changed during a stop is about to follow it.
+    pub(super) fn expect_edit(&mut self, head: Version) {
+        self.before_edits.insert(head);
+    }
+
+    /// Records that this state is saved as `version`. That is still `head` if only the files' times have changed.
+    pub(super) fn set_edit_saved(&mut self, version: Version) {
+        self.before_edits = self.before_edits.range(..version).rev().take(EDITS_MAX).copied().collect();
+    }
+
+    /// Returns whether a version that should be pinned is not.
+    pub(super) fn lacks_pin(&self) -> bool {
+        matches!(self.next(), Some(Action::Pin(_)))
+    }
+
+    /// Returns the pins that are or may be this agent's.
+    fn own(&self) -> BTreeSet<Version> {
         self.own.union(&self.asked).copied().collect()
     }
 
@@ -188,6 +224,11 @@ impl Good {
     }
 
     fn wanted(&self) -> BTreeSet<Version> {
+        &self.fall_backs() | &self.before_edits
+    }
+
+    /// Returns the versions to which a failing command may have to go back.
+    fn fall_backs(&self) -> BTreeSet<Version> {
         let whole = self.whole.filter(|_| self.unfinished);
         let present = [self.proven, self.base, self.before_crash, self.skipped, whole].into_iter().flatten();
         present.chain(self.nominee).chain(self.inherited.iter().copied()).filter(|_| !self.needs_none).collect()

@@ -91,7 +91,7 @@ impl Running {
             stalled_since: None,
             backoff: RETRY_BACKOFF,
         };
-        running.own.saves.schedule(context);
+        running.own.saves.schedule_first(context);
         if settings.managed {
             running.own.saves.mark(context, Held::Running);
             context.report(OwnerReport::Started(None));
@@ -103,6 +103,7 @@ impl Running {
 
     fn launch(&mut self, context: &mut Context<'_>, version: Option<Version>) {
         self.own.saves.mark(context, Held::Running);
+        context.memory.unsaved_stop = None;
         let exact = self.own.saves.is_at_path();
         self.own.saves.good.set_base(version, exact);
         self.own.saves.cuts.start_run(context.settings, self.own.saves.version);
@@ -341,11 +342,14 @@ impl Running {
         let CommandState::Up(up) = std::mem::replace(&mut self.command, CommandState::Elsewhere) else {
             return Next::Stay(self);
         };
+        let orderly = !up.killed && !up.health.failed() && !ended.is_crash(context.settings.stop_signal);
+        let finish = Finish { ended, orderly, print };
+        if let Some(print) = print.filter(|_| up.late || up.lost.is_some()) {
+            context.memory.unsaved_stop = self.own.saves.unsaved_stop(print, orderly, finish.is_finished());
+        }
         if let Some(why) = up.lost {
             return Next::lost(self.own.epoch, &why, self.is_exiting());
         }
-        let orderly = !up.killed && !up.health.failed() && !ended.is_crash(context.settings.stop_signal);
-        let finish = Finish { ended, orderly, print };
         if up.late {
             self.command = CommandState::Uncertain(finish);
             return self.settle_lease(context);

@@ -5,9 +5,10 @@
 //!                              └─ unchanged, still being written, or left by a crash ─►─┘
 //! ```
 //!
-//! `attempt` has the steps from an inspection to a version.
+//! `attempt` has the steps from an inspection to a version, and `ends` the states that commands leave.
 
 mod attempt;
+mod ends;
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::capture::Cuts;
 use super::changes::Changes;
 use super::checkpoints::Checkpoints;
 use super::context::Context;
-use super::event::{Event, Here, Look, Print, Unsaved};
+use super::event::{Event, Look, Print, Unsaved};
 use super::mark::Held;
 use super::pins::Good;
 use crate::connection::backoff::Backoff;
@@ -212,24 +213,6 @@ impl Saves {
         self.cuts.set_saved(false);
     }
 
-    /// Records that a crashed command left the state at the path. A state that is captured by cuts is not doubtful.
-    pub(super) fn set_crashed(&mut self, print: Option<Print>) {
-        if !self.cuts.is_captured() {
-            self.doubtful = print;
-            return;
-        }
-        self.doubtful = None;
-        self.cuts.set_crashed();
-        // Writes through a memory map leave the fingerprint as it is, so it only decides against a snapshot.
-        self.saved =
-            self.saved.filter(|saved| self.is_snapshot && print.is_none_or(|now| now.content == saved.content));
-    }
-
-    /// Records that a signal terminated the command, possibly in the middle of a write.
-    pub(super) fn set_interrupted(&mut self) {
-        self.interrupted = true;
-    }
-
     /// Records that the command has run successfully for a minute with the state at the path.
     pub(super) fn trust(&mut self, context: &mut Context<'_>) {
         self.doubtful = None;
@@ -259,21 +242,8 @@ impl Saves {
 
     /// Ends the command's failures. If a version `is_proven`, also removes the older pins of all agents.
     fn report_steady(&self, context: &mut Context<'_>, is_proven: bool) {
-        context.memory.set_good(self.good.known());
-        context.write();
+        self.good.record(context);
         context.report(OwnerReport::Steady(self.good.oldest().filter(|_| is_proven).unwrap_or(Version::NONE)));
-    }
-
-    /// Prepares for another run after a stop whose state was not saved. Returns the origin of that state.
-    pub(super) fn take_back_stop(&mut self) -> Here {
-        if std::mem::take(&mut self.interrupted) {
-            self.set_crashed(self.look.map(|look| look.print));
-        }
-        self.is_moving = false;
-        self.is_stopped = false;
-        self.is_aborted = false;
-        self.ack = None;
-        Here::Ours { doubtful: self.doubtful }
     }
 
     /// Restarts the interval. After a periodic save it counts from that save's start, but a slow save is followed by a
@@ -362,8 +332,7 @@ impl Saves {
     fn change_pin(&mut self, context: &mut Context<'_>, action: Action) {
         if let Action::Pin(version) = action {
             self.good.ask(version);
-            context.memory.set_pins(self.good.own());
-            context.write();
+            self.good.record(context);
         }
         context.act(action);
     }
@@ -442,9 +411,7 @@ impl Saves {
     }
 
     fn after_pin(&mut self, context: &mut Context<'_>, step: SaveStep) -> SaveProgress {
-        context.memory.set_pins(self.good.own());
-        context.memory.set_good(self.good.known());
-        context.write();
+        self.good.record(context);
         match step {
             SaveStep::Pinning(attempt) => self.pin_or_save(context, attempt),
             SaveStep::Tidying => SaveProgress::Done,

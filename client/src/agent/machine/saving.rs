@@ -257,7 +257,7 @@ impl Saving {
     fn note_saved(&self, context: &mut Context<'_>) {
         let saves = &self.own.saves;
         if let Some(print) = saves.saved_files() {
-            context.memory.set_left(self.own.epoch, print);
+            context.memory.set_left(self.own.epoch, print, saves.is_bare());
             context.write();
         } else if let Some(version) = saves.version.filter(|_| saves.is_snapshot()) {
             let text = format!(

@@ -280,7 +280,7 @@ impl Standby {
     fn under_manager(&mut self, seen: Option<&Seen>, here: Here) -> Here {
         let is_new = seen.is_none_or(|seen| seen.head.is_none());
         match here {
-            Here::Ours { .. } if is_new || self.resumed => Here::Ours { doubtful: None },
+            Here::Ours { .. } if is_new || self.resumed => Here::ours(None),
             Here::Ours { .. } => Here::Outdated,
             here => {
                 // If this node still owns the name, it has to release it.

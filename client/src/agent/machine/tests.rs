@@ -42,17 +42,32 @@ fn golden_scripts() {
 
 #[test]
 fn saved_last_state_is_a_copy_only_while_its_version_can_exist() {
-    let left = Some(Left { segment: SEGMENT, epoch: Epoch(1), content: 7 });
+    let left = Some(Left { segment: SEGMENT, epoch: Epoch(1), content: 7, is_bare: false });
     let mark = Mark { left, ..Words(&["mark=finished"]).mark().unwrap() };
     let seen = Words(&["epoch=2", "owner=n2", "head=9"]).seen().unwrap();
     let judge = |content, seen: Seen| {
-        let found = Found::State { digest: None, print: Print { file: 1, content, sure: true } };
+        let found = Found::State { digest: None, print: Print { file: 1, content, sure: true }, is_bare: false };
         Mark::judge(Some(&mark), found, Some(&seen), None)
     };
     assert_eq!(judge(7, seen.clone()), Here::Copy);
     assert_eq!(judge(8, seen.clone()), Here::Outdated);
     assert_eq!(judge(7, Seen { segment: SegmentId(uuid::Uuid::nil()), ..seen.clone() }), Here::Outdated);
     assert_eq!(judge(7, Seen { epoch: seen.epoch.next_generation(), ..seen }), Here::Outdated);
+}
+
+#[test]
+fn directory_that_has_lost_its_visible_entries_during_a_stop_is_outdated() {
+    let seen = Words(&["epoch=1", "head=9"]).seen().unwrap();
+    let judge = |was_bare, content, is_bare| {
+        let left = Some(Left { segment: SEGMENT, epoch: Epoch(1), content: 7, is_bare: was_bare });
+        let mark = Mark { left, ..Words(&["mark=finished"]).mark().unwrap() };
+        let found = Found::State { digest: None, print: Print { file: 1, content, sure: true }, is_bare };
+        Mark::judge(Some(&mark), found, Some(&seen), Some(Digest([7; 32])))
+    };
+    assert_eq!(judge(false, 8, true), Here::Outdated);
+    assert_eq!(judge(false, 8, false), Here::EDITED);
+    assert_eq!(judge(true, 8, true), Here::EDITED);
+    assert_eq!(judge(true, 7, true), Here::ours(None));
 }
 
 #[derive(Default)]
@@ -177,17 +192,9 @@ impl Words<'_> {
         };
         let epoch = Epoch(self.get("epoch").unwrap_or("1").parse().unwrap());
         let pins = versions(self.get("pins").unwrap_or_default());
-        Some(Mark {
-            name: "app/state".parse().unwrap(),
-            epoch,
-            claiming: false,
-            held,
-            digest: None,
-            good: pins.first().copied(),
-            snapshot: None,
-            left: None,
-            pins,
-        })
+        let mark = Mark::new("app/state".parse().unwrap(), epoch, held);
+        let before_edits = versions(self.get("before-edits").unwrap_or_default());
+        Some(Mark { good: pins.first().copied(), base: self.version("base"), before_edits, pins, ..mark })
     }
 
     /// Parses `print=FILE.CONTENT`.
@@ -273,8 +280,9 @@ impl Words<'_> {
             "copy" => Here::Copy,
             "outdated" => Here::Outdated,
             "foreign" => Here::Foreign,
-            "finished" => Here::Ours { doubtful: None },
-            "doubtful" => Here::Ours { doubtful: Some(Print { file: 1, content: 1, sure: true }) },
+            "finished" => Here::ours(None),
+            "edited" => Here::EDITED,
+            "doubtful" => Here::ours(self.print().or(Some(Print { file: 1, content: 1, sure: true }))),
             other => panic!("{other}"),
         }
     }
@@ -370,7 +378,8 @@ fn show(action: &Action) -> String {
             let pins: Vec<String> = mark.pins.iter().map(ToString::to_string).collect();
             let claiming = if mark.claiming { ", claiming" } else { "" };
             let saved = if mark.left.is_some() { ", saved" } else { "" };
-            format!("Write {:?} of epoch {}{claiming}{saved}, pins [{}]", mark.held, mark.epoch, pins.join(" "))
+            let base = mark.base.map(|base| format!(", base {base}")).unwrap_or_default();
+            format!("Write {:?} of epoch {}{claiming}{saved}{base}, pins [{}]", mark.held, mark.epoch, pins.join(" "))
         }
         Action::Save { ack, cut: false, origin: Origin::Plain } => format!("Save {{ ack: {ack:?} }}"),
         Action::Report(Report::Owner(_, report)) => format!("Report({report:?})"),

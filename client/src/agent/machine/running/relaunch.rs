@@ -73,7 +73,7 @@ impl Running {
     /// Writes the mark with the fingerprint of the last saved or loaded state. That state is replaced without a copy.
     fn mark_saved(&self, context: &mut Context<'_>) {
         if let Some(print) = self.own.saves.saved_files() {
-            context.memory.set_left(self.own.epoch, print);
+            context.memory.set_left(self.own.epoch, print, self.own.saves.is_bare());
         }
         context.write();
     }

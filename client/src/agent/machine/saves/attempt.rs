@@ -297,8 +297,7 @@ impl Saves {
             if self.cuts.is_captured() && !attempt.goal.is_live() {
                 self.good.expect_crash(self.version, self.cuts.has_saved_live());
             }
-            context.memory.set_good(self.good.known());
-            context.write();
+            self.good.record(context);
         }
         self.pin_or_save(context, attempt)
     }

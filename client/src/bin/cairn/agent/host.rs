@@ -3,6 +3,7 @@
 mod cuts;
 
 use std::cell::Cell;
+use std::fs::{self, DirEntry};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +81,7 @@ async fn mark_copy<W: Workload>(host: &LinuxHost<'_, W>) {
         && let Some(print) = host.state.look().await.filter(|print| print.content != 0)
         && host.replaced.is_unchanged(host.state.path())
     {
-        mark.left = Some(Left { segment, epoch, content: print.content });
+        mark.left = Some(Left { segment, epoch, content: print.content, is_bare: host.is_bare() });
     }
     if mark != before
         && let Err(fault) = host.state.write_mark(&mark)
@@ -327,6 +328,11 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
 
     fn is_blank(&self) -> bool {
         self.state.is_blank()
+    }
+
+    fn is_bare(&self) -> bool {
+        let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
+        fs::read_dir(self.state.path()).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
     }
 
     fn size(&self) -> Option<u64> {

@@ -378,8 +378,6 @@ fn number(hasher: &blake3::Hasher) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use cairn_client::agent::machine::Held;
     use cairn_store::segment::Epoch;
 
@@ -432,18 +430,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StatePath::open(&dir.path().join("state")).unwrap();
         assert_eq!(state.read_mark(), None);
-        let (name, pins) = ("app/state".parse().unwrap(), BTreeSet::new());
-        let mark = Mark {
-            name,
-            epoch: Epoch(7),
-            claiming: true,
-            held: Held::Running,
-            digest: None,
-            good: None,
-            snapshot: None,
-            left: None,
-            pins,
-        };
+        let mark = Mark { claiming: true, ..Mark::new("app/state".parse().unwrap(), Epoch(7), Held::Running) };
         state.write_mark(&mark).unwrap();
         assert_eq!(state.read_mark(), Some(mark));
         fs::write(state.mark_path(), "{").unwrap();
