@@ -5,6 +5,7 @@
 //!   an image;
 //! - [`writers`]: whether a file is open for writing; [`fcntl`]: the system calls for that;
 //! - `shared_map`: a memory map, for probes of a file system;
+//! - [`synced`]: recognises the state of an agent with `--sync`;
 //! - [`sqlite`]: recognises databases and their side files, and folds them into one.
 //!
 //! **Writing**, from the top layer down
@@ -24,6 +25,7 @@ mod sibling;
 pub mod source;
 pub mod sqlite;
 pub mod sync;
+pub mod synced;
 pub(crate) mod temporary;
 pub(crate) mod torn;
 pub mod tree;

@@ -69,7 +69,7 @@ pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN, looks_sparse, search_holes};
 pub use journal::JournalPart;
 pub use layout::{Disk, FORMER, SPOOL_MARK};
-pub use patch_file::{PATCH_FILE_KIND, patch_file_header, read_patch_file};
+pub use patch_file::{PATCH_FILE_KIND, empty_patch_file, patch_file_header, read_patch_file};
 pub use plain::{open_regular, read_text};
 pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;

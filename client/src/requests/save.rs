@@ -9,6 +9,7 @@
 //! - `route`: chooses between the local spool and an `upload`.
 //! - `owner`: claims the name first, on request.
 //! - `degrade`: saving with fewer copies while a node is down.
+//! - `synced`: the save of a directory that an agent with `--sync` serves.
 //! - `omitted`: the warnings during an unfinished upgrade.
 
 mod degrade;
@@ -17,6 +18,7 @@ mod omitted;
 mod owner;
 mod route;
 mod stream;
+mod synced;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -35,6 +37,7 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Kind, Version};
 
 use crate::connection::Client;
+use crate::files::synced::SyncedState;
 use crate::files::tree::Selection;
 use crate::protocol::api::file::{Base, SaveDetails};
 use crate::protocol::api::{SaveRequest, Saved};
@@ -258,6 +261,7 @@ impl SaveOptions<()> {
             pin: self.pin,
             is_uploaded: false,
             is_private: false,
+            copies_newest: false,
             may_degrade: self.may_degrade,
             needs_replica: self.needs_replica,
             parent: self.parent,
@@ -274,6 +278,11 @@ impl Client {
     /// The client's time-out limits the time without progress. Needs a tokio runtime with a blocking thread pool. If
     /// the future is dropped, the spool is still cleaned up, but the node may complete the save.
     pub async fn save_version(&self, options: SaveOptions) -> Result<SaveOutcome, Fault> {
+        if let (Source::Tree(path), Some(_)) = (&options.source, options.epoch)
+            && let Some(state) = SyncedState::find(path.clone(), options.name.clone()).await?
+        {
+            return Box::pin(self.save_synced(state, options.map_source(drop))).await;
+        }
         let may_degrade = options.may_degrade;
         let omissions = Omissions::of(&options, matches!(options.source, Source::File { .. }));
         omissions.report(self, self.complete(SaveJob::open(options).await?, may_degrade).await).await

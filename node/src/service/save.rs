@@ -1,6 +1,7 @@
 //! Saves: register the name, choose targets, send the bytes, collect receipts, commit, and only then acknowledge.
 //!
 //! - `checks`: refuses a save before any work;
+//! - `synced`: keeps other processes from replacing the versions of `--sync`;
 //! - `series`: spares frequent patches the look-up;
 //! - `content`: the bytes of the new version; `inputs`: everything else that its copies need;
 //! - `patch`: applies a patch that the client hands over, or derives one from its file;
@@ -28,6 +29,7 @@ mod push;
 mod series;
 mod settled;
 mod space;
+mod synced;
 mod targets;
 mod transfer;
 
@@ -233,6 +235,7 @@ impl Save {
             Some(segment) => check_segment(core, state, segment, request)?,
             None => check_new(request)?,
         }
+        self.check_synced(state)?;
         check_tier(core, state, request)?;
         if self.details.pin { check_pin(core, state, &request.name) } else { Ok(()) }
     }
@@ -242,6 +245,7 @@ impl Save {
         crash_point!("save.begin");
         let file = self.open().await?;
         let (content, own) = match self.details.parent {
+            Some(_) if self.details.copies_newest => Box::pin(self.copy_newest(state)).await?,
             Some(parent) => Box::pin(self.apply_patch(state, file, parent)).await?,
             None => (Content::whole(core, file, self.details.is_private, meter), None),
         };

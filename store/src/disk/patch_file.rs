@@ -14,6 +14,11 @@ pub fn patch_file_header(patch: &Patch) -> io::Result<Vec<u8>> {
     record::encode(PATCH_FILE_KIND, patch).map_err(io::Error::other)
 }
 
+/// Returns the whole file of a patch that leaves a version of `size` bytes as it is.
+pub fn empty_patch_file(size: u64) -> io::Result<Vec<u8>> {
+    patch_file_header(&Patch::checked(size, Vec::new()).map_err(io::Error::other)?)
+}
+
 /// Returns the patch in an untrusted file, and the offset of its data. Fails with `InvalidData` or `UnexpectedEof` if the
 /// file is not a patch with exactly its data.
 pub fn read_patch_file(file: &dyn ReadAt) -> io::Result<(Patch, u64)> {

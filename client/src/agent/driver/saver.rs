@@ -2,26 +2,32 @@
 //!
 //! The application may also save by itself. Each save therefore names the version it follows, and is refused if
 //! another version was committed in between; the state is then copied again. This ensures that an older state never
-//! supersedes a version that the application saved.
+//! supersedes a version that the application saved. The application's version may be the older one, so each inspection
+//! also checks for it. With `--sync` that would be too late, and a label makes the node refuse such saves (R23).
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Ack, Epoch, Kind, LABELS_MAX, Version};
 use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::agent::Agent;
 use crate::agent::cut::Fingerprint;
 use crate::agent::host::{Hook, Host, StagedState};
 use crate::agent::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
+use crate::protocol::api::agent::{SYNCED_IN, is_synced_in};
 use crate::protocol::api::{Code, Error, SegmentDetail};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::save::{SaveOptions, SaveOutcome};
 
 /// Attempts to save while the application's own saves keep conflicting.
 const TRIES: u32 = 4;
+/// Longest time for which an inspection waits for the newest version's number. The next inspection asks again.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The newest version, as far as the agent knows.
 #[derive(Clone, Debug, Default)]
@@ -96,9 +102,15 @@ impl<'a, H: Host> Saver<'a, H> {
         if let Err(fault) = host.check() {
             return Event::NotSaved(Unsaved::Failed(fault));
         }
+        let is_overtaken = !settings.live_snapshot && self.is_overtaken().await;
         let look = host.look(true).await;
         let newest = self.newest.lock().await;
-        let look = look.map(|look| Look { follows_cut: newest.is_cut(), is_bare: !live && host.is_bare(), ..look });
+        let look = look.map(|look| Look {
+            follows_cut: newest.is_cut(),
+            is_overtaken,
+            is_bare: !live && host.is_bare(),
+            ..look
+        });
         if live && settings.live_snapshot {
             // Only the snapshot command can show whether the state has changed.
             let look = look.unwrap_or(Look::new(Print { file: 0, content: 0, sure: false }, Writer::None));
@@ -107,6 +119,19 @@ impl<'a, H: Host> Saver<'a, H> {
         }
         // A path of another kind than the snapshots is not the state that they stand for.
         Event::Inspected(look.filter(|_| newest.snapshot_kind.is_none_or(|kind| host.kind() == Some(kind))))
+    }
+
+    /// Returns whether another process has saved a version with other content than the agent's last one.
+    async fn is_overtaken(&self) -> bool {
+        let Ok(Ok(SegmentDetail { summary, .. })) = timeout(HEAD_TIMEOUT, show(self.agent)).await else {
+            return false;
+        };
+        let mut newest = self.newest.lock().await;
+        let is_overtaken = summary.head > newest.version && summary.digest != newest.digest;
+        if is_overtaken {
+            (newest.digest, newest.cut) = (None, None);
+        }
+        is_overtaken
     }
 
     /// Runs `--after-save`, if it is due.
@@ -146,7 +171,8 @@ impl<'a, H: Host> Saver<'a, H> {
         let agent = self.agent;
         let cut = agent.host.last_cut().filter(|_| save.cut && save.origin != Origin::Synced);
         for _ in 0..TRIES {
-            let needs_version = save.origin.needs_version(newest.version.unwrap_or_default(), newest.origin());
+            let needs_version = save.origin.needs_version(newest.version.unwrap_or_default(), newest.origin())
+                || newest.lacks_guard(save);
             if !needs_version && cut.is_some() && cut == newest.cut && !newest.is_behind(agent).await? {
                 return Ok(newest.unchanged());
             }
@@ -212,6 +238,12 @@ impl Newest {
         self.origin().cut_after().is_some()
     }
 
+    /// Returns whether an fsync is about to rely on a version that the save of another process could still replace.
+    fn lacks_guard(&self, save: SaveOrder) -> bool {
+        let has_room = self.labels.len() < LABELS_MAX || self.labels.contains_key(SYNCED_IN);
+        save.live && save.origin == Origin::Synced && has_room && !is_synced_in(&self.labels, save.epoch)
+    }
+
     /// Returns the reply to a save of the same content.
     fn unchanged(&self) -> Event {
         Event::Saved { version: self.version.unwrap_or_default(), new: None, under_replicated: false }
@@ -227,6 +259,11 @@ impl Newest {
         let (size, attributes) = (staged.size(), staged.attributes().cloned());
         let terms = &agent.config.terms;
         let mut labels = save.origin.labels_after(self.origin());
+        if save.origin == Origin::Synced {
+            labels.insert(SYNCED_IN.into(), save.epoch.to_string());
+        } else if self.labels.contains_key(SYNCED_IN) {
+            labels.insert(SYNCED_IN.into(), String::new());
+        }
         // A segment with as many labels as possible is saved without another one.
         let mut room = self.labels.len()..LABELS_MAX;
         labels.retain(|key, _| self.labels.contains_key(key) || room.next().is_some());

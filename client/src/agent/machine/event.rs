@@ -335,6 +335,8 @@ pub struct Look {
     pub has_database: bool,
     /// Whether the newest version is a cut.
     pub follows_cut: bool,
+    /// Whether another process has saved the newest version, with other content than the agent.
+    pub is_overtaken: bool,
     /// Whether the command has ended and left a directory without a visible entry.
     pub is_bare: bool,
     /// Whether the state is a single file, and the command has kept writing to a side file that is not saved.
@@ -354,6 +356,7 @@ impl Look {
             open,
             has_database: false,
             follows_cut: false,
+            is_overtaken: false,
             is_bare: false,
             has_side_file: false,
             prefers_cut: false,

@@ -102,6 +102,8 @@ pub(super) struct Saves {
     pub(super) version: Option<Version>,
     /// The path's fingerprint when it was last saved or a version was written to it.
     saved: Option<Print>,
+    /// Whether another process has saved a version since. An unchanged fingerprint then proves nothing.
+    pub(super) is_overtaken: bool,
     /// Time of the next periodic save.
     due: Option<Duration>,
     /// The start of the save in progress, if it is a periodic one.
@@ -148,6 +150,7 @@ impl Saves {
             is_live: false,
             version,
             saved: None,
+            is_overtaken: false,
             due: None,
             began: None,
             requested: false,
@@ -207,6 +210,7 @@ impl Saves {
     /// Records that the newest version is at the path.
     pub(super) fn set_saved(&mut self, print: Option<Print>) {
         self.saved = print;
+        self.is_overtaken = false;
         self.doubtful = None;
         self.open = None;
         self.is_snapshot = false;

@@ -217,6 +217,7 @@ impl Words<'_> {
             sound: self.has("sound"),
             open: self.open(),
             has_database: self.has("database") || self.has("open-database"),
+            is_overtaken: self.has("overtaken"),
             follows_cut: self.has("follows-cut"),
             has_side_file: self.has("side-file"),
             ..Look::new(self.print()?, writer)

@@ -6,9 +6,18 @@ use cairn_store::application::Report;
 use cairn_store::id::{NodeId, RequestId};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
-use cairn_store::segment::Version;
+use cairn_store::segment::{Epoch, Version};
+use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
+
+/// Label of the saves of `--sync`. Its value is the epoch, in which only the agent may save new content (R23).
+pub const SYNCED_IN: &str = "synced-in";
+
+/// Returns whether these labels come from an agent that runs with `--sync` in this epoch.
+pub fn is_synced_in(labels: &Labels, epoch: Epoch) -> bool {
+    labels.get(SYNCED_IN).is_some_and(|value| *value == epoch.to_string())
+}
 
 /// A request to record an event of an agent. The reply is false if the cluster's level has no such records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

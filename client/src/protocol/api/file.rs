@@ -107,6 +107,9 @@ pub struct SaveDetails {
     /// With `may_degrade`, still wait for one replica.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_replica: bool,
+    /// Whether the content is an empty patch that applies to the newest version, even if that is no longer `parent`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub copies_newest: bool,
     /// The digest of the base or else of the newest version, if the file is a [patch](cairn_store::disk::read_patch_file)
     /// of it.
     #[serde(skip_serializing_if = "Option::is_none")]

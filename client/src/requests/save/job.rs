@@ -163,6 +163,13 @@ impl SaveJob {
         job
     }
 
+    /// Creates a job whose content is an empty patch of whichever version is the newest.
+    pub(super) fn copy_of_newest(options: SaveOptions<InMemory>) -> Self {
+        let mut job = Self::in_memory(options);
+        job.details.copies_newest = true;
+        job
+    }
+
     /// Makes attempts until one has a final result or the client's time-out expires.
     pub(super) async fn run(&mut self, client: &Client) -> Result<Saved, Fault> {
         // A request without content costs no work, and asks for the answer of the node itself.

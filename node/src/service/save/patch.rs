@@ -32,7 +32,7 @@ use crate::transfer::patch::{History, PatchSource};
 use crate::transfer::small::Small;
 
 /// The content of a save, and the owner's copy if that is a patch.
-type Prepared = (Content, Option<Patched>);
+pub(super) type Prepared = (Content, Option<Patched>);
 
 /// Number of blocks that are compared in one step.
 const BLOCKS_PER_STEP: usize = 4;

@@ -19,6 +19,7 @@ impl Running {
     pub(super) fn relaunch(mut self, context: &mut Context<'_>, from: From, event: Event) -> Next<Self> {
         match event {
             Event::Seen(Some(seen), _) if seen.epoch == self.own.epoch => {
+                self.own.saves.is_overtaken |= self.own.saves.version != seen.head;
                 self.own.saves.version = seen.head;
                 self.choose_state(context, from);
             }

@@ -67,7 +67,8 @@ impl Saves {
         // Once the application has exited, no write can hide within the file system's timestamp granularity.
         let same =
             |saved: Print| look.print.is_still(&saved) || !goal.is_live() && look.print.content == saved.content;
-        if self.saved.is_some_and(same) {
+        self.is_overtaken |= look.is_overtaken;
+        if self.saved.is_some_and(same) && (!self.is_overtaken || self.is_snapshot) {
             self.cuts.set_unchanged();
             // A snapshot, and the newest version during a trial, are not the files at the path.
             if !self.is_snapshot && self.on_trial.is_none() {
@@ -335,6 +336,7 @@ impl Saves {
         let is_reread = is_same && attempt.goal == Goal::Interval;
         (self.version, self.saved) = (Some(version), Some(attempt.look.print));
         self.unsaved.prover.matched(self.version, &attempt.look);
+        self.is_overtaken = false;
         if self.on_trial.take().is_some() {
             self.mark(context, Held::Running);
         }

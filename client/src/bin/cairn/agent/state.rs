@@ -17,6 +17,7 @@ use cairn_client::files::replaced::{Replaced, sync_folder_of};
 use cairn_client::files::sibling;
 use cairn_client::files::sqlite::{self, is_database};
 use cairn_client::files::sync::sync_tree;
+use cairn_client::files::synced::MARK_SUFFIX;
 use cairn_client::files::tree::{self, Selection, pack_with, walk_selected};
 use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
@@ -264,7 +265,7 @@ impl StatePath {
     }
 
     fn mark_path(&self) -> PathBuf {
-        self.hidden(".cairn")
+        self.hidden(MARK_SUFFIX)
     }
 
     /// Reads the marker. Returns `None` if it is missing or damaged.

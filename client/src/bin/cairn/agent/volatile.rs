@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use cairn_client::files::sync_folder_of;
+use cairn_client::files::synced::VOLATILE_SUFFIX;
 use cairn_client::protocol::fault::FileFault;
 
 use super::state::StatePath;
@@ -16,7 +17,7 @@ pub(super) struct VolatileMarker(PathBuf);
 
 impl VolatileMarker {
     pub(super) fn new(state: &StatePath) -> Self {
-        Self(state.hidden(".cairn-volatile"))
+        Self(state.hidden(VOLATILE_SUFFIX))
     }
 
     pub(super) fn exists(&self) -> bool {
