@@ -2,7 +2,7 @@
 //!
 //! - [`ownership`]: claims, leases, pins and removals;
 //! - `orders`: a segment's rules, and the orders to its agent; `rollback`: commits an older version's bytes again;
-//! - `agents`: the reports of agents, and the facts on which they decide;
+//! - `agents`: the reports of agents, and the facts on which they decide; `former_owner`: whether a standby must wait;
 //! - [`show`]: lists and describes segments; [`watch`]: reports their changes as they are committed.
 
 mod agents;

@@ -93,3 +93,38 @@ fn agent_with_a_state_registers_the_name_before_those_without() {
     });
     assert_eq!(began, "ten years of data");
 }
+
+#[test]
+fn edit_during_a_stop_is_saved_but_an_emptied_directory_is_loaded() {
+    let cluster = Cluster::start(2, 0);
+    let state = path(&cluster, "n1");
+    let run = || start(&cluster, "n1", &[], r#"cat "$CAIRN_STATE/data""#).end().expect(0).text();
+    fs::create_dir(&state).unwrap();
+    fs::write(state.join(".lock"), "").unwrap();
+    fs::write(state.join("data"), "one").unwrap();
+    assert_eq!(run(), "one");
+
+    fs::write(state.join("data"), "edited").unwrap();
+    assert_eq!(run(), "edited");
+    fs::remove_file(state.join("data")).unwrap();
+    assert_eq!(run(), "edited");
+}
+
+#[test]
+fn unchanged_state_is_saved_again_after_an_older_save_of_the_command() {
+    let cluster = Cluster::start(2, 0);
+    let state = path(&cluster, "n1");
+    fs::write(&state, "newer").unwrap();
+    let mut agent =
+        start(&cluster, "n1", &[&OFTEN[..], &["--heartbeat", r#"echo >> "$CAIRN_STATE.beats""#]].concat(), IDLE);
+    let epoch = agent.until("started")["epoch"].to_string();
+    until("the agent is idle", || fs::read(state.with_extension("beats")).ok().filter(|beats| beats.len() > 2));
+    let digest = || cluster.show("n1", "app")["digest"].clone();
+    let newer = digest();
+
+    let older = state.with_extension("older");
+    fs::write(&older, "older").unwrap();
+    cluster.cairn("n1", ["save", "app", older.to_str().unwrap(), "--epoch", &epoch]).expect(0);
+    until("the state is the newest version again", || (digest() == newer).then_some(()));
+    assert_eq!(cluster.show("n1", "app")["head"], 3);
+}

@@ -60,7 +60,8 @@ impl Claimed {
     fn with(context: &mut Context<'_>, mut own: Own, here: Here) -> Next<Self> {
         if let Here::Ours { doubtful, is_edited } = here {
             own.saves.set_crashed(doubtful);
-            own.saves.good.inherit(own.saves.version);
+            // Under a cluster manager, no run would ever end this pin.
+            own.saves.good.inherit(own.saves.version.filter(|_| !context.settings.managed));
             if let Some(head) = own.saves.version.filter(|_| is_edited) {
                 own.saves.good.expect_edit(head);
             }

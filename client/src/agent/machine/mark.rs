@@ -32,7 +32,7 @@ pub struct Mark {
     /// The newest pinned version that is known to be good.
     #[serde(default)]
     pub good: Option<Version>,
-    /// The pinned version from which the command has started, while newer ones may be partially written.
+    /// The pinned version from which the command has started, while all newer ones may be partially written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<Version>,
     /// The pinned versions that were the newest when the state was changed during a stop.

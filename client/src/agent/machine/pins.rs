@@ -81,7 +81,7 @@ impl Good {
         if let Some(mark) = &mut context.memory.mark {
             mark.pins = self.own();
             mark.good = self.proven.max(self.whole.filter(|_| self.unfinished));
-            mark.base = self.base.filter(|_| self.unfinished);
+            mark.base = self.base.filter(|_| self.unfinished && self.whole.is_none() && !self.needs_none);
             mark.before_edits.clone_from(&self.before_edits);
         }
         context.write();

@@ -189,9 +189,10 @@ impl Saves {
         self.is_snapshot
     }
 
-    /// Returns the path's fingerprint when its own files were last saved.
+    /// Returns the path's fingerprint when its own files were last saved, unless a crash has left others.
     pub(super) fn saved_files(&self) -> Option<Print> {
-        self.saved.filter(|_| !self.is_snapshot && !self.has_side_file())
+        let is_intact = |saved: &Print| self.doubtful.is_none_or(|left| left.content == saved.content);
+        self.saved.filter(|saved| is_intact(saved) && !self.is_snapshot && !self.has_side_file())
     }
 
     /// Returns whether the state comes from an older version, and has not shown that it is better than the newest.

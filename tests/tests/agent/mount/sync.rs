@@ -156,3 +156,22 @@ fn writer_that_outruns_the_network_waits_and_memory_stays_bounded() {
     assert_eq!(agent.until_output("result "), "0");
     machine.execute(&agent, "cmp large ../../loaded/large");
 }
+
+#[test]
+fn own_save_commits_the_current_state_and_other_content_is_refused() {
+    let Some((cluster, machine)) = Machine::shared("own-save") else { return };
+    let agent = machine.start(&cluster, SYNC);
+    let save = format!(r#""{}" save "$CAIRN_NAME""#, bins::cairn().display());
+    machine.execute(&agent, &format!(r#"printf one > data; {save} "$CAIRN_STATE" --label step=1"#));
+    assert_eq!(machine.saved(&cluster, "data"), "one");
+    assert_eq!(cluster.show("n1", "own-save")["labels"]["step"], "1");
+
+    // This copy stands for the files that a slow save has read before the next fsync.
+    machine.execute(&agent, "cp -r . ../older; printf two > data; sync data");
+    machine.execute(&agent, &format!("{save} ../older 2>&1 | grep -q 'runs with --sync'"));
+    assert_eq!(machine.saved(&cluster, "data"), "two");
+
+    let busy = "(until [ -e ../end ]; do echo >> log; sync log; done) &";
+    machine.execute(&agent, &format!("{busy} {save} . && {save} . && {save} . && touch ../end && wait"));
+    machine.stop(agent);
+}
