@@ -16,6 +16,7 @@
 //! | R19 | no entry changes the state for a caller without the [`rights`] to it | every applied entry |
 //! | R20 | a segment is [`steered`] only as its rules and its pending order allow | every applied entry, and the agents' actions |
 //! | R23 | an fsync that has returned is [`synced`]: every later command starts with it | the simulated applications' states |
+//! | R24 | a takeover is [`lossless`] unless the owner's machine or its files are lost or cut off | the simulated applications' writes |
 //!
 //! Each check is a pure function over plain data that returns the violations as text. The tests with real processes
 //! use the same checks, except [`archived`], which reads the objects directly, [`rights`] and [`steered`], which need
@@ -31,6 +32,7 @@ pub mod deleted;
 pub mod durable;
 pub mod healed;
 pub mod ids;
+pub mod lossless;
 pub mod owner;
 pub mod replicated;
 pub mod request;

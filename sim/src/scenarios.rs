@@ -20,6 +20,7 @@ mod global;
 mod half_checkpoint;
 mod keys;
 mod large_entries;
+mod late_save;
 mod leader;
 mod linked_copies;
 mod load_from_global;
@@ -27,6 +28,7 @@ mod local_acks;
 mod long_uploads;
 mod many_objects;
 mod members;
+mod outages;
 mod partition;
 mod patches;
 mod power;
@@ -131,6 +133,8 @@ pub static ALL: &[Play] = &[
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(synced, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(half_checkpoint, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
+    play!(outages, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
+    play!(late_save, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(decisions, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     // At least one of any three machines has global storage, so every version with two replicas can be archived.
     play!(global, Spec { executors: 4, storage: 1, ..tiered(Tiered::AllBut(2)) }),

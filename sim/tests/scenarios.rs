@@ -243,6 +243,16 @@ fn last_complete_checkpoint_outlasts_torn_versions() {
 }
 
 #[test]
+fn outage_of_the_quorum_loses_no_write() {
+    play("outages");
+}
+
+#[test]
+fn new_owner_starts_from_a_save_just_before_its_claim() {
+    play("late_save");
+}
+
+#[test]
 fn fsync_that_has_returned_is_in_every_later_state() {
     play("synced");
 }

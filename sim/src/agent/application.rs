@@ -1,6 +1,6 @@
 //! The simulated application: writes its state step by step, and crashes, hangs or exits.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::content::{Content, step_bytes};
 use super::mount::Acknowledgements;
 use super::site::Site;
+use crate::invariants::lossless;
 
 /// Exit code of an application that cannot use or write its state.
 const FAILED: i32 = 3;
@@ -50,6 +51,8 @@ pub(super) struct Behaviour {
     /// Whether the applications sync their writes to the disk. With `--sync`, their fsyncs go to the agent instead.
     pub(super) synced: bool,
     pub(super) acknowledgements: Acknowledgements,
+    /// The completed writes. `None` if the scenario may lose the machine that has them.
+    pub(super) must_survive: Option<RefCell<Vec<u64>>>,
     /// Once set, newly started applications do not crash, hang or exit on their own.
     pub(super) calm: Cell<bool>,
     pub(super) obstacle: Cell<Option<Obstacle>>,
@@ -135,6 +138,11 @@ impl Application {
         let fate = if calm { Fate::Lasts } else { fate };
         let on_signal = if calm { OnSignal::Finishes } else { on_signal };
         tracing::info!(?mode, ?fate, ?on_signal, "application starting");
+        if let Some(written) = &behaviour.must_survive
+            && let Some(wrong) = lossless::violation(&site.machine.name, &site.content().steps, &written.borrow())
+        {
+            site.ledger.add_violation(wrong);
+        }
         Self { run: behaviour.acknowledgements.began(&site), site, mode, fate, on_signal }
     }
 
@@ -240,10 +248,18 @@ impl Application {
     }
 
     async fn write(&self, content: &mut Content) -> io::Result<()> {
-        let Site { rng, home, behaviour, .. } = &*self.site;
-        let step = rng.below(u64::MAX) + 1;
+        let step = self.site.rng.below(u64::MAX) + 1;
         content.steps.push(step);
         self.site.ledger.wrote(&self.site.machine.name, step);
+        self.write_step(content, step).await?;
+        if let Some(written) = &self.site.behaviour.must_survive {
+            written.borrow_mut().push(step);
+        }
+        Ok(())
+    }
+
+    async fn write_step(&self, content: &Content, step: u64) -> io::Result<()> {
+        let Site { rng, home, behaviour, .. } = &*self.site;
         if self.mode == WriteMode::Renames {
             sleep(Duration::from_millis(rng.below(WRITE_MS_MAX))).await;
             return home.replace(self.site.now(), &content.bytes(), behaviour.synced);

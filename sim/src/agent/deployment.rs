@@ -1,6 +1,6 @@
 //! One application with its agents, whose settings are drawn from the seed.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +28,20 @@ const SITES_MAX: usize = 3;
 const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// How long a command must run to count as recovered.
 const STEADY: Duration = Duration::from_secs(10);
+/// The lease of `cairn run`.
+const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The failures that a deployment is made for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Conditions {
+    /// The application fails on its own, and the lease may end at any election.
+    Rough,
+    /// The application fails only at an [`Obstacle`].
+    Calm,
+    /// Like `Calm`, and no write may be lost.
+    Lossless,
+}
 
 /// An application that runs under a name, on one of several machines.
 pub struct Deployment {
@@ -55,7 +68,7 @@ impl Deployment {
             // These applications do not survive a kill in the middle of a write.
             Some(InPlace | KeepsOpen) | None => Capture::Closed,
         };
-        Self::start_as(cluster, rng, (mode, capture), false)
+        Self::start_as(cluster, rng, (mode, capture), Conditions::Rough)
     }
 
     /// Like [`Deployment::start`], with `--sync`.
@@ -64,7 +77,7 @@ impl Deployment {
     /// A machine cannot take the first state.
     pub fn start_synced(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
         let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
-        Self::start_as(cluster, rng, (Some(mode), Capture::Sync), false)
+        Self::start_as(cluster, rng, (Some(mode), Capture::Sync), Conditions::Rough)
     }
 
     /// Like [`Deployment::start`], for an application that survives `kill -9` and fails only at an [`Obstacle`].
@@ -74,7 +87,7 @@ impl Deployment {
     pub fn start_calm(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
         let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
         let capture = rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause]);
-        Self::start_as(cluster, rng, (Some(mode), capture), true)
+        Self::start_as(cluster, rng, (Some(mode), capture), Conditions::Calm)
     }
 
     /// Like [`Deployment::start_calm`], for an application that cannot start from a torn state.
@@ -82,14 +95,25 @@ impl Deployment {
     /// # Errors
     /// A machine cannot take the first state.
     pub fn start_checkpointing(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
-        Self::start_as(cluster, rng, (Some(WriteMode::Renames), Capture::Auto), true)
+        Self::start_as(cluster, rng, (Some(WriteMode::Renames), Capture::Auto), Conditions::Calm)
+    }
+
+    /// Like [`Deployment::start_calm`], with the default times of `cairn run`. Each command must start with all earlier
+    /// writes, so the scenario must neither crash the owner's machine nor cut it off from a quorum.
+    ///
+    /// # Errors
+    /// A machine cannot take the first state.
+    pub fn start_lossless(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
+        let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
+        let capture = rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause, Capture::Mount, Capture::Sync]);
+        Self::start_as(cluster, rng, (Some(mode), capture), Conditions::Lossless)
     }
 
     fn start_as(
         cluster: &Cluster,
         rng: SplitMix,
         (mode, capture): (Option<WriteMode>, Capture),
-        calm: bool,
+        conditions: Conditions,
     ) -> anyhow::Result<Self> {
         let name: Name = "app/state".parse()?;
         let ledger = Rc::new(Ledger::new(cluster, name.clone()));
@@ -98,19 +122,26 @@ impl Deployment {
             mode,
             synced,
             acknowledgements: Acknowledgements::default(),
-            calm: Cell::new(calm),
+            calm: Cell::new(conditions != Conditions::Rough),
+            must_survive: (conditions == Conditions::Lossless).then(RefCell::default),
             obstacle: Cell::default(),
         });
         let mut config = config(name, capture, &rng);
-        if calm {
+        match conditions {
+            Conditions::Rough => {}
             // The lease outlasts an election.
-            config.lease = Some(STEADY);
+            Conditions::Calm => config.lease = Some(STEADY),
+            Conditions::Lossless => {
+                let Settings { every, grace, .. } = Settings::default();
+                config.settings = Settings { every, grace, ..config.settings };
+                config.lease = Some(DEFAULT_LEASE);
+            }
         }
         let mut sites = Vec::new();
         for machine in cluster.executors_without(&[]).iter().take(SITES_MAX) {
             let mut config = config.clone();
             // At least two agents are standbys. The third may refuse to run while another node holds the lease.
-            config.settings.standby = sites.len() < 2 || rng.below(3) > 0;
+            config.settings.standby = sites.len() < 2 || conditions == Conditions::Lossless || rng.below(3) > 0;
             sites.push(Site::new(cluster, machine, config, &behaviour, &ledger, rng.below(u64::MAX))?);
         }
         // The state that an agent finds at its path becomes the first version.

@@ -102,6 +102,13 @@ impl Host for SimHost {
         self.site.client(usize::MAX, timeout)
     }
 
+    async fn check_claim(&self) -> Result<(), Fault> {
+        self.site.is_claiming.set(true);
+        drop(self.site.claims.lock().await);
+        self.site.is_claiming.set(false);
+        Ok(())
+    }
+
     fn say(&self, note: Note) {
         tracing::info!(topic = ?note.topic, epoch = ?note.epoch, version = ?note.version, "{}", note.text);
         if note.topic == Topic::Saved {
@@ -113,6 +120,7 @@ impl Host for SimHost {
         tracing::debug!(?event, ?actions, "agent step");
         let (ledger, name) = (&self.site.ledger, &self.site.machine.name);
         let epoch = machine.owned().map(|(epoch, _)| epoch);
+        self.site.is_returning.set(machine.observed().is_returning);
         match event {
             Event::Order(Order::Execute(task)) => {
                 ledger.executes(name, *task, epoch.unwrap_or_default());

@@ -23,8 +23,8 @@ use crate::invariants::continued::{self, Beginning};
 use crate::invariants::synced::Fsync;
 use crate::invariants::{steered, whole};
 
-/// Most pins on a name: seven by each of three agents. A former owner keeps its pins until the next has run steadily.
-const PINS_MAX: u64 = 21;
+/// Most pins on a name: twelve by each of three agents. A former owner keeps its pins until the next has run steadily.
+const PINS_MAX: u64 = 36;
 /// Longest time for which two commands may run after a jump of the leader's clock: twice the longest lease.
 const OVERLAP_MAX: Duration = Duration::from_secs(12);
 /// Restarts that an agent needs to try its own state, the newest version, the previous one and a pinned one.

@@ -6,13 +6,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::driver::AgentConfig;
+use cairn_client::agent::driver::{AgentConfig, REQUEST_MAX};
 use cairn_client::agent::host::Clock;
 use cairn_client::agent::machine::{Capture, Order};
-use cairn_client::agent::status_file::AgentStatus;
+use cairn_client::agent::status_file::{Activity, AgentStatus};
 use cairn_client::connection::Client;
 use cairn_client::protocol::lease::Moment;
-use cairn_store::segment::Epoch;
+use cairn_client::requests::save::{InMemory, SaveOptions};
+use cairn_node::env::Clock as _;
+use cairn_store::digest::Digest;
+use cairn_store::segment::{Epoch, Kind};
 use rustix::process::Signal;
 use tokio::sync::{Mutex, Notify, mpsc};
 use tokio::task::{JoinHandle, yield_now};
@@ -25,7 +28,7 @@ use super::home::Home;
 use super::ledger::Ledger;
 use super::mount::Fsyncs;
 use super::pause::Pause;
-use crate::clock::Skew;
+use crate::clock::{SimClock, Skew};
 use crate::cluster::Cluster;
 use crate::invariants::alone::Command;
 use crate::net::Keyed;
@@ -87,6 +90,12 @@ pub struct Site {
     pub machine: Rc<Machine>,
     /// A fault of the spool.
     pub spool: Cell<SpoolSpace>,
+    /// A scenario locks this to delay the agent's claims.
+    pub claims: Mutex<()>,
+    /// Whether a claim is waiting for that lock.
+    pub is_claiming: Cell<bool>,
+    /// Whether the agent reports that it will claim the name for its unsaved files.
+    pub(super) is_returning: Cell<bool>,
     pub(super) config: AgentConfig,
     pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
@@ -129,6 +138,9 @@ impl Site {
         let others = cluster.machines().iter().filter(|other| other.name != machine.name);
         Ok(Rc::new(Self {
             spool: Cell::new(SpoolSpace::Free),
+            claims: Mutex::default(),
+            is_claiming: Cell::default(),
+            is_returning: Cell::default(),
             config,
             behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),
@@ -211,8 +223,24 @@ impl Site {
 
     /// Reports to the node whether the agent runs. A name is moved only to a node with an agent.
     pub(super) fn report_status(&self) {
-        let status = self.has_agent().then(|| (Uuid::nil(), AgentStatus::new(self.config.name.clone(), None)));
+        let written_at = SimClock::new(self.machine.skew.clone()).wall();
+        let activity =
+            self.is_returning.get().then(|| Activity { written_at, is_returning: true, ..Activity::default() });
+        let status = AgentStatus { activity, ..AgentStatus::new(self.config.name.clone(), None) };
+        let status = self.has_agent().then_some((Uuid::nil(), status));
         self.machine.report_agents(status.into_iter().collect());
+    }
+
+    /// Saves the state through this machine's node without the agent, and returns its steps.
+    ///
+    /// # Errors
+    /// The save fails.
+    pub async fn save_directly(&self) -> anyhow::Result<Vec<u64>> {
+        let content = self.content();
+        let source = InMemory { kind: Kind::File, bytes: content.bytes().into(), spool_file: None };
+        self.ledger.staged(Digest::of(&source.bytes), content.clone());
+        self.client(1, REQUEST_MAX).save_from_memory(SaveOptions::new(self.config.name.clone(), source)).await?;
+        Ok(content.steps)
     }
 
     pub(super) fn is_ending(&self) -> bool {
