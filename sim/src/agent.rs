@@ -11,8 +11,9 @@
 //! - `application`: writes its state in one of several modes, and crashes, hangs or exits; `content`: that state;
 //! - `mount`: the fsyncs of `--sync`, and the check that none is lost;
 //! - `operator`: moves the application, rolls it back, and sets its rules;
-//! - `ledger`: records what the agents did and reported, and checks it.
+//! - `ledger`: records what the agents did and reported, and checks it; `ages`: the same for their unsaved ages.
 
+mod ages;
 mod application;
 mod capture;
 mod content;

@@ -13,6 +13,7 @@
 //! | H | the cost of any input is [`bounded`] | measured resource usage |
 //! | I | node [`ids`] are never reused | every observed membership |
 //! | J | a command of `cairn run` runs [`alone`], has [`continued`] from the saved state, and a [`whole`] version is kept | the simulated agents' actions |
+//! | J | an unsaved write has never [`aged`] more than its agent reports | the simulated applications' writes |
 //! | R19 | no entry changes the state for a caller without the [`rights`] to it | every applied entry |
 //! | R20 | a segment is [`steered`] only as its rules and its pending order allow | every applied entry, and the agents' actions |
 //! | R23 | an fsync that has returned is [`synced`]: every later command starts with it | the simulated applications' states |
@@ -23,6 +24,7 @@
 //! the log, and those of J, which need each machine's clock.
 
 pub mod acknowledged;
+pub mod aged;
 pub mod alone;
 pub mod archived;
 pub mod bounded;

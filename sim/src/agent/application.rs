@@ -252,6 +252,7 @@ impl Application {
         content.steps.push(step);
         self.site.ledger.wrote(&self.site.machine.name, step);
         self.write_step(content, step).await?;
+        self.site.ages.wrote(step, self.site.now());
         if let Some(written) = &self.site.behaviour.must_survive {
             written.borrow_mut().push(step);
         }

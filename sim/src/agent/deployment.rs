@@ -171,7 +171,10 @@ impl Deployment {
 
     async fn check_continuously<T>(&self) -> anyhow::Result<T> {
         loop {
-            self.sites.iter().for_each(|site| site.report_status());
+            for site in &self.sites {
+                site.report_status();
+                site.ages.check(&site.machine.name, &self.ledger);
+            }
             self.ledger.check()?;
             let commands: Vec<_> = self.sites.iter().filter_map(|site| site.command()).collect();
             // Each command must obey its own lease in any case.

@@ -121,6 +121,7 @@ impl Host for SimHost {
         let (ledger, name) = (&self.site.ledger, &self.site.machine.name);
         let epoch = machine.owned().map(|(epoch, _)| epoch);
         self.site.is_returning.set(machine.observed().is_returning);
+        self.site.ages.reported(machine.status().proof, || self.site.content().steps);
         match event {
             Event::Order(Order::Execute(task)) => {
                 ledger.executes(name, *task, epoch.unwrap_or_default());

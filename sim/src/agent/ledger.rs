@@ -240,7 +240,7 @@ impl Ledger {
     }
 
     /// Returns the steps of every committed version, starting at `from`.
-    fn committed_since(&self, from: Version) -> Vec<(Version, Vec<u64>)> {
+    pub(super) fn committed_since(&self, from: Version) -> Vec<(Version, Vec<u64>)> {
         let (oracle, contents) = (self.cluster.oracle.borrow(), self.contents.borrow());
         let events = oracle.chronicle.events();
         let versions = events.filter(|event| event.change == Change::Version && event.name == self.name);

@@ -22,6 +22,7 @@ use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::ages::Ages;
 use super::application::Behaviour;
 use super::content::Content;
 use super::home::Home;
@@ -100,6 +101,7 @@ pub struct Site {
     pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
     pub(super) fsyncs: Fsyncs,
+    pub(super) ages: Ages,
     pub(super) ledger: Rc<Ledger>,
     pub(super) rng: SplitMix,
     /// The running command, if any.
@@ -145,6 +147,7 @@ impl Site {
             behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),
             fsyncs: Fsyncs::default(),
+            ages: Ages::default(),
             ledger: ledger.clone(),
             rng: SplitMix::of(seed, "site", 0),
             connect: Arc::new(Keyed::new(cluster.key(), seed)),
@@ -176,6 +179,7 @@ impl Site {
         self.agent_pause.resume();
         self.command_pause.resume();
         self.home.reboot();
+        self.ages.reboot();
         // A power failure may have changed the state that the last command left.
         self.ledger.left(&self.machine.name, self.content());
     }
