@@ -92,6 +92,7 @@ impl<'a, H: Host> Saver<'a, H> {
     pub(super) async fn inspect(&self, live: bool) -> Event {
         let (host, settings) = (self.agent.host, &self.agent.config.settings);
         self.after_save(None).await;
+        let is_overtaken = !settings.live_snapshot && self.is_overtaken().await;
         self.is_hook_due.set(settings.before_save);
         match host.run_hook(Hook::BeforeSave).await {
             Err(why) if live => return Event::NotSaved(Unsaved::Failed(FileFault::other(why).into())),
@@ -102,7 +103,6 @@ impl<'a, H: Host> Saver<'a, H> {
         if let Err(fault) = host.check() {
             return Event::NotSaved(Unsaved::Failed(fault));
         }
-        let is_overtaken = !settings.live_snapshot && self.is_overtaken().await;
         let look = host.look(true).await;
         let newest = self.newest.lock().await;
         let look = look.map(|look| Look {
