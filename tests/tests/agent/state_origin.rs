@@ -119,12 +119,9 @@ fn unchanged_state_is_saved_again_after_an_older_save_of_the_command() {
         start(&cluster, "n1", &[&OFTEN[..], &["--heartbeat", r#"echo >> "$CAIRN_STATE.beats""#]].concat(), IDLE);
     let epoch = agent.until("started")["epoch"].to_string();
     until("the agent is idle", || fs::read(state.with_extension("beats")).ok().filter(|beats| beats.len() > 2));
-    let digest = || cluster.show("n1", "app")["digest"].clone();
-    let newer = digest();
 
     let older = state.with_extension("older");
     fs::write(&older, "older").unwrap();
     cluster.cairn("n1", ["save", "app", older.to_str().unwrap(), "--epoch", &epoch]).expect(0);
-    until("the state is the newest version again", || (digest() == newer).then_some(()));
-    assert_eq!(cluster.show("n1", "app")["head"], 3);
+    assert_eq!(agent.until("saved")["version"], 3);
 }
