@@ -1,7 +1,7 @@
 //! Recognises a program that writes but hardly ever syncs, so that `--sync` does not protect its commits.
 //!
 //! Writes without an fsync prove little: PostgreSQL spreads a checkpoint over minutes, long after it has synced its log.
-//! A program that has once synced regularly is therefore never reported. Nor do fsyncs prove much: SQLite with
+//! A program that has synced regularly is therefore reported much later. Nor do fsyncs prove much: SQLite with
 //! `synchronous=NORMAL` syncs at each checkpoint, which follows thousands of writes.
 
 /// Most updates that one fsync may cover to count as a commit, and not as a checkpoint.
@@ -12,6 +12,8 @@ const REGULAR_COMMITS: u64 = 16;
 const UNSYNCED_REPORTED: u32 = 4;
 /// Upper bound of that number. An fsync after so long a time comes from a timer.
 const UNSYNCED_MAX: u32 = 12;
+/// Number of such samples in a row after which earlier commits no longer count. They may have come from a migration.
+const COMMITS_EXPIRE_AFTER: u32 = 120;
 
 /// The numbers of a program's operations so far.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,6 +33,8 @@ pub(super) struct SyncHabit {
     commits: u64,
     /// Number of samples with updates but without a commit. A commit only halves it, so that a report does not flap.
     unsynced: u32,
+    /// Number of those samples since the last commit.
+    since_commit: u32,
 }
 
 impl SyncHabit {
@@ -42,8 +46,13 @@ impl SyncHabit {
                 self.commits += fsyncs;
             }
             self.unsynced /= 2;
+            self.since_commit = 0;
         } else if totals.updates > self.last.updates {
             self.unsynced = (self.unsynced + 1).min(UNSYNCED_MAX);
+            self.since_commit = self.since_commit.saturating_add(1);
+            if self.since_commit >= COMMITS_EXPIRE_AFTER {
+                self.commits = 0;
+            }
         } else if totals.changes > self.last.changes {
             // A temporary file counts as existing if it outlasts a cut. Those samples must not add up.
             self.unsynced = self.unsynced.saturating_sub(1);
@@ -100,5 +109,10 @@ mod tests {
         assert_eq!(reports(&[(100, 20_000, 30)]), 97, "frequent checkpoints");
         assert_eq!(reports(&[(9, 200, 0), (1, 200, 3)].repeat(10)), 97, "rare checkpoints");
         assert_eq!(reports(&[(24, 5, 0), (1, 5, 9)].repeat(4)), 97, "a timer");
+    }
+
+    #[test]
+    fn program_that_has_stopped_syncing_is_reported_later() {
+        assert_eq!(reports(&[(1, 900, 300), (129, 50, 0)]), 10);
     }
 }
