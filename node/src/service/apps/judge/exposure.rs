@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_client::protocol::api::agent::is_synced_in;
 use cairn_client::protocol::api::apps::{App, Exposure};
 use cairn_store::archive::Object;
 use cairn_store::plan::archive::lag::age_of_name;
@@ -13,6 +14,9 @@ use cairn_store::segment::{Segment, Version, VersionRecord};
 
 use super::{Case, between};
 use crate::core::applications::Proofs;
+
+/// Time from the commit of an agent's own version until its status has the proof.
+const PROOF_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Adds the agent's proof to the earlier ones, and keeps only the best for each version of the segment.
 pub(super) fn proofs(case: &Case<'_>, segment: &Segment, before: Option<&Proofs>) -> Proofs {
@@ -33,7 +37,8 @@ pub(super) fn proofs(case: &Case<'_>, segment: &Segment, before: Option<&Proofs>
 pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs) -> Exposure {
     let judge = case.judge;
     let state = judge.state;
-    let Some(((_, unsaved), owner)) = current(case).zip(segment.owner) else { return Exposure::default() };
+    let proof = current(case).filter(|(version, _)| !is_overtaken(case, segment, *version));
+    let Some(((_, unsaved), owner)) = proof.zip(segment.owner) else { return Exposure::default() };
     let whole_life = age_of_name(segment, state.time, judge.wall).max(app.running_for.unwrap_or_default());
     let bound = |has: &dyn Fn(Version, &VersionRecord) -> bool| match segment
         .versions
@@ -61,6 +66,16 @@ fn current(case: &Case<'_>) -> Option<(Version, Duration)> {
     let (version, until) = agent.status.evidence.proof.filter(|(_, until)| *until <= agent.clock)?;
     let since_report = case.judge.now.saturating_sub(case.judge.report_of(agent.node)?.requested);
     Some((version, between(until.0, agent.clock.0).saturating_add(since_report)))
+}
+
+/// Returns whether `proven` has a successor that the agent's status should have named. Another process has saved it,
+/// perhaps with older content, and a failover would load it. `--sync` admits no such save (R23).
+fn is_overtaken(case: &Case<'_>, segment: &Segment, proven: Version) -> bool {
+    let written_at = case.owning_agent().and_then(|agent| Some(agent.status.activity?.written_at));
+    let Some((written_at, (_, next))) = written_at.zip(segment.versions.range(proven.next()..).next()) else {
+        return false;
+    };
+    between(next.created.0, written_at.0) > PROOF_DELAY_MAX && !is_synced_in(&segment.labels, segment.epoch)
 }
 
 fn is_bypassed(case: &Case<'_>) -> bool {

@@ -114,6 +114,16 @@ fn ages_are_unknown_without_a_valid_proof() {
 }
 
 #[test]
+fn ages_are_unknown_once_a_status_omits_an_earlier_save() {
+    let mut scene = Scene::new();
+    scene.save(2, &[1, 2]);
+    scene.save(1, &[1, 2]);
+    assert_eq!(ages(&scene.after(0))[0], Some(3), "the status precedes version 2");
+    scene.activity(1).written_at = CLOCK;
+    assert_eq!(ages(&scene.after(0)), [None; 3]);
+}
+
+#[test]
 fn missing_version_fails_health_only_once_the_first_save_is_overdue() {
     let mut scene = Scene::new();
     scene.segment().versions.clear();
