@@ -82,6 +82,9 @@ part stress 'short soaks, ten nodes, and the limits of memory and connections' \
     'is_lost_when_nodes_ is_lost_in_a_network_partition survives_repeated_node_failures
      scale::ten_nodes:: scale::memory:: scale::connection_limit::'
 
+part restarts '[COUNT] twenty rolling restarts under load fail no save' "$storage client/src/connection client/src/requests"
+part_restarts() { CAIRN_ROLLING_ROUNDS=${1:-20} slow_tests compat::rolling::; }
+
 part soak '[KIND [FLAG…]] every kind of soak, with optimised programs' "$storage tests/soak tests/src/site"
 part_soak() { tests/soak/run "$@"; }
 
