@@ -92,7 +92,9 @@ impl<'a, H: Host> Saver<'a, H> {
     pub(super) async fn inspect(&self, live: bool) -> Event {
         let (host, settings) = (self.agent.host, &self.agent.config.settings);
         self.after_save(None).await;
-        let is_overtaken = !settings.live_snapshot && self.is_overtaken().await;
+        // No inspection follows the last one. A cluster manager, though, would fence the machine for a failed stop.
+        let must_know = !live && !settings.managed;
+        let is_overtaken = !settings.live_snapshot && self.is_overtaken().await.unwrap_or(must_know);
         self.is_hook_due.set(settings.before_save);
         match host.run_hook(Hook::BeforeSave).await {
             Err(why) if live => return Event::NotSaved(Unsaved::Failed(FileFault::other(why).into())),
@@ -121,17 +123,16 @@ impl<'a, H: Host> Saver<'a, H> {
         Event::Inspected(look.filter(|_| newest.snapshot_kind.is_none_or(|kind| host.kind() == Some(kind))))
     }
 
-    /// Returns whether another process has saved a version with other content than the agent's last one.
-    async fn is_overtaken(&self) -> bool {
-        let Ok(Ok(SegmentDetail { summary, .. })) = timeout(HEAD_TIMEOUT, show(self.agent)).await else {
-            return false;
-        };
+    /// Returns whether another process has saved a version with other content than the agent's last one, or `None` if
+    /// the cluster does not reply.
+    async fn is_overtaken(&self) -> Option<bool> {
+        let SegmentDetail { summary, .. } = timeout(HEAD_TIMEOUT, show(self.agent)).await.ok()?.ok()?;
         let mut newest = self.newest.lock().await;
         let is_overtaken = summary.head > newest.version && summary.digest != newest.digest;
         if is_overtaken {
             (newest.digest, newest.cut) = (None, None);
         }
-        is_overtaken
+        Some(is_overtaken)
     }
 
     /// Runs `--after-save`, if it is due.
