@@ -496,12 +496,16 @@ fn wall_clock_jumps_do_not_affect_the_lease() {
 fn save_fails_when_a_symlink_replaces_the_state() {
     let cluster = Cluster::start(1, 0);
     let script = r#"trap 'exit 0' TERM
-        trap 'mv "$CAIRN_STATE" "$CAIRN_STATE.1"; ln -s "$CAIRN_STATE.1" "$CAIRN_STATE"' USR2
-        echo one > "$CAIRN_STATE"
+        trap 'mv "$CAIRN_STATE" "$CAIRN_STATE.1"; ln -s "$CAIRN_STATE.1" "$CAIRN_STATE"; echo replaced' USR2
+        echo one > "$CAIRN_STATE"; echo written
         while :; do sleep 0.1; done"#;
-    let mut agent = start(&cluster, "n1", &["--every", "200ms", "--replicas", "0"], script);
+    let mut agent = start(&cluster, "n1", &["--every", "never", "--replicas", "0"], script);
+    agent.until_output("written");
+    agent.signal(Signal::USR1);
     agent.until("saved");
     agent.signal(Signal::USR2);
+    agent.until_output("replaced");
+    agent.signal(Signal::USR1);
     let failed = agent.until("save_failed");
     assert!(failed["message"].as_str().unwrap().contains("neither a file nor a directory"), "{failed}");
 }
