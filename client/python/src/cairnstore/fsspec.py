@@ -187,7 +187,7 @@ class CairnFileSystem(AbstractFileSystem):
             _fill(target, source)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> None:
-        """Copies and then removes. It removes nothing that it has not copied."""
+        """Copies and then removes. It keeps a source that has changed during its copy."""
         if self._intrans:
             raise Error("invalid", f"cannot move {path1} in a transaction", "move it after the transaction")
         moves = self._moves(path1, path2, recursive, maxdepth)

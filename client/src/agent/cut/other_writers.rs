@@ -1,7 +1,7 @@
 //! The search for processes that write a state after its program has ended.
 //!
 //! File leases show an open file across all namespaces, and /proc names its process if that is visible. A process that
-//! closes its files between two writes shows only by its changes, so a recently changed state is watched for a while.
+//! closes its files between two writes shows only by its changes, so a recently changed state is watched until it is quiet.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

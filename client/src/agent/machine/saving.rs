@@ -1,7 +1,7 @@
 //! Saving: the command has exited, and its last state is saved before the name is released.
 //!
 //! Another process may still write the state, as a container does whose `docker run` was killed. The agent then saves
-//! again for a while. If the writer stays, the agent declines its task, or exits without a release.
+//! again, for [`WRITER_WAIT`]. If the writer stays, the agent declines its task, or exits without a release.
 
 use std::time::Duration;
 

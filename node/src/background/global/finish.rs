@@ -13,7 +13,7 @@ use crate::cluster::planning::backlog;
 use crate::core::Core;
 
 /// Number of times that the node waits for all pending versions. The second round covers the last save of an
-/// application that stops together with the node. One that keeps saving must not hold up the stop.
+/// application that stops together with the node. Endless saves must not hold up the stop.
 const ROUNDS: usize = 2;
 /// Interval between two checks of the pending versions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -10,7 +10,7 @@ const UPDATES_PER_COMMIT_MAX: u64 = 256;
 const REGULAR_COMMITS: u64 = 16;
 /// Number of samples with updates but without a commit from which a program is reported.
 const UNSYNCED_REPORTED: u32 = 4;
-/// Upper bound of that number. An fsync after so long a time comes from a timer.
+/// Upper bound of that number. An fsync after that many samples comes from a timer.
 const UNSYNCED_MAX: u32 = 12;
 /// Number of such samples in a row after which earlier commits no longer count. They may have come from a migration.
 const COMMITS_EXPIRE_AFTER: u32 = 120;
