@@ -72,7 +72,10 @@ fn unexpanded_path_is_taken_literally_with_a_warning() {
         assert!(code == 0 && stderr.contains("is not expanded"), "{setting}: {stderr}");
     }
     let (code, stderr) = code_and_stderr(&cairnd(&["man", "$PAGES"]).current_dir(&dir).output().unwrap());
-    assert!(code == 0 && stderr.contains("$PAGES is taken literally"), "{stderr}");
+    assert!(
+        code != 0 && stderr.contains("$PAGES is taken literally") && stderr.contains("to $PAGES: No such"),
+        "{stderr}"
+    );
     let log = dir.path().join("log");
     let _node = Running::start(&mut with("start", "node.dir=~/data"), &log, &dir.path().join("~/data/cairnd.sock"));
     assert!(fs::read_to_string(log).unwrap().contains("is not expanded"));

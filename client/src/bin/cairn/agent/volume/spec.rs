@@ -118,9 +118,11 @@ mod tests {
         }
         for code in [Code::Invalid, Code::Unavailable] {
             machine.handle(now + hour / 4, Event::NotSaved(Unsaved::Failed(Error::new(code, "why").into())));
+            machine.handle(now + hour / 4, Event::OtherWriter(None));
             now = machine.wake_at().unwrap();
             assert_eq!(machine.handle(now, Event::Tick), [Action::Inspect { live: false }]);
         }
-        assert!(machine.handle(now, Event::Inspected(None)).contains(&Action::Release(Epoch(1))));
+        machine.handle(now, Event::Inspected(None));
+        assert!(machine.handle(now, Event::OtherWriter(None)).contains(&Action::Release(Epoch(1))));
     }
 }
