@@ -66,10 +66,13 @@ fn command_that_fails_on_half_a_checkpoint_falls_back_to_the_closed_one() {
         if [ "$CAIRN_VERSION" = 0 ]; then
             put one; until [ -e "$CAIRN_STATE.one" ]; do sleep 0.05; done
             exec 3> "$CAIRN_STATE"; echo tw >&3; until [ -e "$CAIRN_STATE.two" ]; do sleep 0.05; done
+            : > "${CAIRN_STATE%/*}/beats"; until grep -q xxx "${CAIRN_STATE%/*}/beats"; do sleep 0.05; done
             printf half > "$CAIRN_STATE"; exit 9
         fi
         while :; do sleep 0.05; done"#;
-    let (mut agent, path) = start(&cluster, &["--restarts", "3", "--capture", "closed"], script);
+    // The agent reads an open file again after its save. The crash waits for three intervals, so that this has ended.
+    let beat = r#"printf x >> "${CAIRN_STATE%/*}/beats""#;
+    let (mut agent, path) = start(&cluster, &["--restarts", "3", "--capture", "closed", "--heartbeat", beat], script);
     for state in ["one", "two"] {
         agent.until("saved");
         fs::write(path.with_extension(state), "").unwrap();

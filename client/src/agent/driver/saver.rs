@@ -2,8 +2,8 @@
 //!
 //! The application may also save by itself. Each save therefore names the version it follows, and is refused if
 //! another version was committed in between; the state is then copied again. This ensures that an older state never
-//! supersedes a version that the application saved. The application's version may be the older one, so each inspection
-//! also checks for it. With `--sync` that would be too late, and a label makes the node refuse such saves (R23).
+//! supersedes a version that the application saved. The application's version may be the older one, so an inspection of
+//! unchanged files checks for it. With `--sync` that would be too late, and a label makes the node refuse such saves (R23).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -63,11 +63,13 @@ pub(super) struct Saver<'a, H> {
     newest: Mutex<Newest>,
     /// Whether `--after-save` has yet to run, for example to release a lock that `--before-save` took.
     is_hook_due: Cell<bool>,
+    /// The fingerprint at the last inspection.
+    inspected: Cell<Option<Print>>,
 }
 
 impl<'a, H: Host> Saver<'a, H> {
     pub(super) fn new(agent: &'a Agent<'a, H>) -> Self {
-        Self { agent, newest: Mutex::default(), is_hook_due: Cell::default() }
+        Self { agent, newest: Mutex::default(), is_hook_due: Cell::default(), inspected: Cell::default() }
     }
 
     /// Records the newest version, its digest if known, and the segment's labels.
@@ -92,9 +94,6 @@ impl<'a, H: Host> Saver<'a, H> {
     pub(super) async fn inspect(&self, live: bool) -> Event {
         let (host, settings) = (self.agent.host, &self.agent.config.settings);
         self.after_save(None).await;
-        // No inspection follows the last one. A cluster manager, though, would fence the machine for a failed stop.
-        let must_know = !live && !settings.managed;
-        let is_overtaken = !settings.live_snapshot && self.is_overtaken().await.unwrap_or(must_know);
         self.is_hook_due.set(settings.before_save);
         match host.run_hook(Hook::BeforeSave).await {
             Err(why) if live => return Event::NotSaved(Unsaved::Failed(FileFault::other(why).into())),
@@ -106,6 +105,12 @@ impl<'a, H: Host> Saver<'a, H> {
             return Event::NotSaved(Unsaved::Failed(fault));
         }
         let look = host.look(true).await;
+        // A save of changed files finds another version by itself, and must not be delayed.
+        let before = self.inspected.replace(look.map(|look| look.print));
+        let may_skip = !live || look.zip(before).is_some_and(|(look, before)| look.print.is_still(&before));
+        // No inspection follows the last one. A cluster manager, though, would fence the machine for a failed stop.
+        let must_know = !live && !settings.managed;
+        let is_overtaken = may_skip && !settings.live_snapshot && self.is_overtaken().await.unwrap_or(must_know);
         let newest = self.newest.lock().await;
         let look = look.map(|look| Look {
             follows_cut: newest.is_cut(),
