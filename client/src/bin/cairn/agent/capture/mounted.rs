@@ -112,6 +112,9 @@ impl MountedState {
         loaded: Option<(Index, Digest, u64)>,
     ) -> Result<(), Fault> {
         self.check_level(node).await?;
+        if loaded.is_some() {
+            self.bypasses.clear();
+        }
         let state = Arc::clone(self);
         let mounted = blocking(move |_| {
             let path = state.reader.setup.state.path();

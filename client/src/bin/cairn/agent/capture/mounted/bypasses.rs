@@ -31,6 +31,11 @@ impl Bypasses {
             .map(|(path, _)| path.display().to_string())
     }
 
+    /// Forgets the last bypass, because a load has replaced the files.
+    pub(super) fn clear(&self) {
+        lock(&self.0).take();
+    }
+
     /// Returns whether a change below the mount may have gone unnoticed.
     pub(super) fn may_be_missed(&self, listing: &Listing) -> bool {
         lock(&self.0).is_some() || listing.watch_failure().is_some()
