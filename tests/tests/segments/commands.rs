@@ -119,7 +119,7 @@ fn save_prints_its_keys() {
 
 #[test]
 fn load_prints_its_keys() {
-    const LOAD: &str = "name kind version epoch size digest owner claimed stale sources path out elapsed_ms";
+    const LOAD: &str = "name kind version epoch size digest version_size version_digest owner claimed stale sources path out elapsed_ms";
     let cluster = CLUSTER.get();
     saved(&cluster, "keys/load");
     for more in [&[][..], &["--stale"], &["--on", "n3"], &["--version", "1"], &["--claim"]] {
