@@ -35,6 +35,7 @@
 mod aligned;
 mod deferred;
 mod direct;
+mod fs_type;
 mod holes;
 mod journal;
 mod keyring;
@@ -66,6 +67,7 @@ use rustix::fs::{Advice, fadvise};
 
 pub use aligned::AlignedBuffer;
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
+pub use fs_type::FsType;
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN, looks_sparse, search_holes};
 pub use journal::JournalPart;
 pub use layout::{Disk, FORMER, SPOOL_MARK};

@@ -10,7 +10,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::thread;
 
-use rustix::fs::{FileType, fstatfs, syncfs};
+use cairn_store::disk::FsType;
+use rustix::fs::{FileType, syncfs};
 
 use crate::files::tree::walk::walk;
 
@@ -22,8 +23,8 @@ pub(crate) const SYNCED_ALONE_MAX: usize = 256;
 const BATCH_FILES: usize = 32;
 /// The first Linux release whose `syncfs` reports write errors.
 const REPORTS_ERRORS_SINCE: (u32, u32) = (5, 8);
-/// The `statfs` types of FUSE and overlayfs. Their `syncfs` does not report the errors of the storage below them.
-const STACKED: [u32; 2] = [0x6573_5546, 0x794c_7630];
+/// The file systems whose `syncfs` does not report the errors of the storage below them.
+const STACKED: [FsType; 2] = [FsType::Fuse, FsType::Overlay];
 
 /// Makes the directory at `root` durable, with everything in it. `opened` is that directory; open it before the
 /// writes if possible, because `syncfs` reports the errors since then.
@@ -100,9 +101,8 @@ fn sync(file: &File) -> io::Result<()> {
 /// Returns whether `syncfs` reports write errors on this kernel and on the file system of `file`.
 fn reports_errors(file: &File) -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let is_stacked = |kind| STACKED.iter().any(|stacked| i128::from(*stacked) == kind);
     version_of(&release).is_some_and(|version| version >= REPORTS_ERRORS_SINCE)
-        && fstatfs(file).is_ok_and(|disk| !is_stacked(i128::from(disk.f_type)))
+        && FsType::of(file).is_ok_and(|kind| !STACKED.contains(&kind))
 }
 
 /// Parses the first two numbers of a kernel release.

@@ -3,9 +3,8 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use cairn_store::disk::read_text;
+use cairn_store::disk::{FsType, read_text};
 use cairn_store::name::Name;
-use rustix::fs::{FsWord, fstatfs};
 
 use super::blocking::blocking;
 use super::sibling;
@@ -15,8 +14,6 @@ use crate::protocol::fault::{Fault, FileFault};
 pub const MARK_SUFFIX: &str = ".cairn";
 /// The end of the name of the marker that exists while a command runs with `--sync`.
 pub const VOLATILE_SUFFIX: &str = ".cairn-volatile";
-/// The type of a FUSE file system in `statfs`.
-const FUSE_MAGIC: FsWord = 0x6573_5546;
 
 /// The root of such an agent's mount.
 pub(crate) struct SyncedState {
@@ -35,8 +32,7 @@ impl SyncedState {
         let mark: serde_json::Value =
             serde_json::from_str(&read_text(&sibling(&path, ".", MARK_SUFFIX)).ok()?).ok()?;
         let root = File::open(&path).ok()?;
-        (mark.get("name")? == name.as_str() && fstatfs(&root).ok()?.f_type == FUSE_MAGIC)
-            .then_some(Self { path, root })
+        (mark.get("name")? == name.as_str() && FsType::of(&root).ok()? == FsType::Fuse).then_some(Self { path, root })
     }
 
     /// Waits until a version has all earlier changes to the directory.

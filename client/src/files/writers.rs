@@ -11,13 +11,12 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::{Mutex, PoisonError};
 
-use rustix::fs::{Mode, OFlags, fstat, fstatfs, open};
+use cairn_store::disk::FsType;
+use rustix::fs::{Mode, OFlags, fstat, open};
 
 use crate::files::fcntl::{F_SETSIG, control};
 use crate::files::folder_of;
 
-/// The `statfs` types of NFS, CIFS and SMB2.
-const DELEGATING: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
 /// Maximum number of file systems whose behaviour is remembered.
 const DEVICES_MAX: usize = 64;
 
@@ -73,7 +72,7 @@ fn is_refusal_proof(file: BorrowedFd<'_>) -> bool {
         known.clear();
     }
     *known.entry(stat.st_dev).or_insert_with(|| {
-        let is_delegated = fstatfs(file).is_ok_and(|system| DELEGATING.contains(&(system.f_type as u32)));
+        let is_delegated = matches!(FsType::of(file), Ok(FsType::Nfs | FsType::Smb));
         !is_delegated && !refuses_private_file(file).unwrap_or(false)
     })
 }

@@ -12,9 +12,10 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::{Advice, FallocateFlags, OFlags, copy_file_range, fadvise, fallocate, fstatfs};
+use rustix::fs::{Advice, FallocateFlags, OFlags, copy_file_range, fadvise, fallocate};
 
 use super::aligned::{ALIGN_BYTES, AlignedBuffer};
+use super::fs_type::FsType;
 use super::holes::{Allocation, Run};
 
 /// Minimum size for direct IO, in bytes. Smaller files use the page cache: their fsync is cheap and they are soon
@@ -24,9 +25,9 @@ pub const DIRECT_BYTES_MIN: u64 = 4 << 20;
 /// Size of one direct write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// The types of the file systems on which `copy_file_range` shares space: XFS, Btrfs and bcachefs. On others it copies
-/// through the page cache, which is slower than a direct write.
-const SHARING_FILE_SYSTEMS: [i128; 3] = [0x5846_5342, 0x9123_683e, 0xca45_1a4e];
+/// The file systems on which `copy_file_range` shares space. On others it copies through the page cache, which is
+/// slower than a direct write.
+const SHARING_FILE_SYSTEMS: [FsType; 3] = [FsType::Xfs, FsType::Btrfs, FsType::Bcachefs];
 
 /// Bytes that this process has written with direct IO. Tests have no other way to see that it was used.
 static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -90,7 +91,7 @@ impl SequentialFile {
     /// Appends `bytes`, which `base` has at the same offset. Shares their space if the file system can.
     pub(super) fn append_from(&mut self, bytes: &[u8], base: &File) -> io::Result<()> {
         let is_data = self.allocation.first_run(self.length, bytes) == Run { length: bytes.len(), is_hole: false };
-        if is_data && fstatfs(base).is_ok_and(|stat| SHARING_FILE_SYSTEMS.contains(&stat.f_type.into())) {
+        if is_data && FsType::of(base).is_ok_and(|kind| SHARING_FILE_SYSTEMS.contains(&kind)) {
             self.write_pending()?;
             self.end_hole();
             let (mut from, mut to) = (self.length, self.length);

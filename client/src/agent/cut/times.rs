@@ -9,18 +9,14 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use rustix::fs::{Mode, OFlags, Stat, StatVfsMountFlags, fstat, fstatfs, fstatvfs, open};
+use cairn_store::disk::FsType;
+use rustix::fs::{Mode, OFlags, Stat, StatVfsMountFlags, fstat, fstatvfs, open};
 
 use super::stamp::{self, FileStamp};
 use crate::files::folder_of;
 use crate::files::shared_map::SharedMap;
 use crate::files::writers::{self, Writers};
 
-/// The `statfs` types of ext4, XFS, Btrfs, F2FS, ZFS, bcachefs, overlayfs and tmpfs. Network and FUSE file systems may
-/// report cached or constant times.
-pub(super) const LOCAL_FILE_SYSTEMS: [u32; 8] =
-    [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e, 0x794c_7630, TMPFS];
-const TMPFS: u32 = 0x0102_1994;
 /// Maximum number of file systems whose behaviour is remembered.
 const DEVICES_MAX: usize = 1024;
 /// The age that the probe gives its file before each change, so that even a coarse clock must advance.
@@ -111,9 +107,9 @@ fn probe(file: File) -> io::Result<Times> {
 
 /// Judges a file system in which no file can be created.
 fn by_type(file: &File) -> Times {
-    match fstatfs(file).map(|system| system.f_type as u32) {
-        Ok(TMPFS) => Times::WritesOnly,
-        Ok(kind) if LOCAL_FILE_SYSTEMS.contains(&kind) => Times::AfterSync,
+    match FsType::of(file) {
+        Ok(FsType::Tmpfs) => Times::WritesOnly,
+        Ok(kind) if kind.has_local_times() => Times::AfterSync,
         _ if fstatvfs(file).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY)) => Times::AfterSync,
         _ => Times::Unreliable,
     }

@@ -7,13 +7,14 @@ use std::fs::{self, File};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-use rustix::fs::{SeekFrom, fstatfs, seek};
+use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
+
+use crate::disk::FsType;
 
 /// The unit in which `stat` counts blocks, in bytes. It is independent of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
-/// The `statfs` type of OpenZFS, and the file with its release.
-const ZFS: u32 = 0x2fc1_2fc1;
+/// The file with the release of OpenZFS.
 const ZFS_RELEASE: &str = "/sys/module/zfs/version";
 /// On OpenZFS, only a file of at least this size is searched, and only if that is this many times its disk space.
 const ZFS_BYTES_MIN: u64 = 64 << 20;
@@ -46,7 +47,7 @@ fn next_hole(file: &File, from: u64, size: u64) -> Option<Range<u64>> {
 }
 
 fn is_on_zfs(file: &File) -> bool {
-    fstatfs(file).is_ok_and(|system| system.f_type as u32 == ZFS)
+    matches!(FsType::of(file), Ok(FsType::Zfs))
 }
 
 /// Returns whether this release of OpenZFS reports only true holes. Development versions have the patch number 99.

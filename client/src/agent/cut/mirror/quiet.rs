@@ -13,12 +13,12 @@ use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Stat, stat, statfs};
+use cairn_store::disk::FsType;
+use rustix::fs::{Stat, stat};
 
 use super::{Body, Dropped, Limit, Mirror, MirrorEntry, Scan, WALKED_TWICE_MAX, await_tick};
 use crate::agent::cut::handles::{Handles, WritingProcess};
 use crate::agent::cut::stamp::{self, FileStamp};
-use crate::agent::cut::times::LOCAL_FILE_SYSTEMS;
 use crate::files::tree::walk::walk_names;
 
 /// Time without a change after which an entry will probably not change around the next pause either.
@@ -51,10 +51,9 @@ impl Mirror {
     fn has_exact_times(&self) -> bool {
         let mut devices = HashSet::new();
         let folders = self.entries.iter().filter(|entry| matches!(entry.body, Body::Folder(_)));
-        folders.filter(|folder| devices.insert(folder.stat.st_dev)).all(|folder| {
-            statfs(self.path_of(&folder.path))
-                .is_ok_and(|system| LOCAL_FILE_SYSTEMS.contains(&(system.f_type as u32)))
-        })
+        folders
+            .filter(|folder| devices.insert(folder.stat.st_dev))
+            .all(|folder| FsType::at(&self.path_of(&folder.path)).is_ok_and(FsType::has_local_times))
     }
 
     /// Rereads the files that the paused processes of `handles` have open, and those that the last scan has left in doubt.

@@ -15,9 +15,9 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use cairn_store::disk::take_write_error;
+use cairn_store::disk::{FsType, take_write_error};
 use rangemap::RangeSet;
-use rustix::fs::{FileType, fstat, fstatfs, syncfs};
+use rustix::fs::{FileType, fstat, syncfs};
 
 use super::changes::{Changes, WHOLE};
 use crate::agent::cut::source::{ENTRIES_MAX, Source};
@@ -339,7 +339,7 @@ impl Listing {
     /// Fails if the disk has lost a write to a changed file, so that a cut may have read other bytes. Unlike
     /// [`Listing::sync`], it does not wait for the disk, except on overlayfs, which passes errors only to an fsync.
     pub fn check_writes(&mut self) -> io::Result<()> {
-        let is_overlay = fstatfs(&self.root)?.f_type == libc::OVERLAYFS_SUPER_MAGIC;
+        let is_overlay = FsType::of(&self.root)? == FsType::Overlay;
         let check = if is_overlay { File::sync_data } else { take_write_error };
         for path in self.unchecked.iter().filter_map(|inode| self.path_of(*inode)) {
             match self.open(path) {

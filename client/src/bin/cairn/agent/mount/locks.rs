@@ -7,16 +7,14 @@
 use std::ffi::{c_int, c_short};
 use std::fs::File;
 
+use cairn_store::disk::FsType;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
-use rustix::fs::{FlockOperation, flock, fstatfs};
+use rustix::fs::{FlockOperation, flock};
 
-/// The `statfs` types of CIFS and SMB2, whose locks would also refuse the reads of a cut.
-const MANDATORY: [u32; 2] = [0xff53_4d42, 0xfe53_4d42];
-
-/// Returns whether the files in `root` stay readable while they are locked.
+/// Returns whether the files in `root` stay readable while they are locked, as a cut needs.
 pub(super) fn are_advisory(root: &File) -> bool {
-    !fstatfs(root).is_ok_and(|system| MANDATORY.contains(&(system.f_type as u32)))
+    !matches!(FsType::of(root), Ok(FsType::Smb))
 }
 
 /// Locks a file that is open for writing. Returns false only if another descriptor holds a lock.

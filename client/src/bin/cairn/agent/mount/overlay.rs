@@ -11,13 +11,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cairn_client::files::tree::{Found, Selection, open_root, walk_selected};
-use rustix::fs::{OFlags, fstatfs};
+use cairn_store::disk::FsType;
+use rustix::fs::OFlags;
 
 use super::descriptors::{proc_path, reopen};
 
 /// Copies up the files with several names in the directory `path`, if that is on overlayfs.
 pub(crate) fn copy_up_links(path: &Path, selection: &Selection) -> io::Result<()> {
-    if fstatfs(open_root(path)?)?.f_type != libc::OVERLAYFS_SUPER_MAGIC {
+    if FsType::of(open_root(path)?)? != FsType::Overlay {
         return Ok(());
     }
     let mut copied = Ok(());
