@@ -59,6 +59,11 @@ impl FileStamp {
         }
     }
 
+    /// Returns whether the size or the modification time differs from that of an `earlier` stamp.
+    pub(super) fn is_written_since(&self, earlier: &Self) -> bool {
+        (self.modified, self.size) != (earlier.modified, earlier.size)
+    }
+
     /// Returns whether every write that a read after `at` misses gives the file another stamp.
     pub(super) fn is_settled(&self, at: Duration, is_open: bool) -> bool {
         let tick = if is_open || self.changed.subsec_nanos() == 0 { LONG_TICK } else { TICK };

@@ -8,11 +8,12 @@
 //! - `changes`: the pages, names and attributes that have changed since the last cut.
 //! - `listing`: the directory's entries. A cut reads only the changed ones again.
 //! - `copying`: the bytes of a cut that are still only in the program's files.
-//! - `watch`: the changes that other processes make below the mount.
+//! - `watch`: the changes that other processes make below the mount. `trace`: finds those by file times.
 
 mod changes;
 mod copying;
 mod listing;
+mod trace;
 mod watch;
 
 use std::fs::File;
@@ -22,14 +23,16 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard
 use std::time::Duration;
 
 use cairn_store::patch::Patch;
+use rustix::fs::fstat;
 
 use super::mirror::Limit;
 use super::output::check_needed;
-use super::stamp::Inode;
+use super::stamp::{FileStamp, Inode};
 use super::version::Versions;
 use crate::protocol::fault::Fault;
 use changes::Changes;
 use copying::Copying;
+use trace::Trace;
 
 pub use changes::Change;
 pub(super) use listing::Revision;
@@ -181,6 +184,21 @@ impl Changing<'_> {
         backlog.count += 1;
         backlog.updates += u64::from(backlog.changes.is_update(&change));
         backlog.changes.add(change);
+    }
+
+    /// Runs an operation that may change the size or the modification time of `file`. If the mount does so for all of
+    /// them, any other change of those two reveals a bypass.
+    pub fn trace<T>(&self, file: &File, operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        // The lock orders the stamps of concurrent operations.
+        let stamp = || (lock(&self.tracker.backlog), fstat(file).map(|stat| FileStamp::of(&stat)));
+        let (mut backlog, found) = stamp();
+        let found = found?;
+        backlog.changes.traces.entry(found.inode).or_insert(Trace::new(found)).begin_write(found);
+        drop(backlog);
+        let result = operation();
+        let (mut backlog, left) = stamp();
+        backlog.changes.traces.entry(found.inode).and_modify(|trace| trace.end_write(left.unwrap_or(found)));
+        result
     }
 }
 

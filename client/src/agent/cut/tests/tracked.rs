@@ -198,3 +198,25 @@ fn file_that_was_open_before_the_mount_counts_as_changed_while_it_stays_open() {
         tracked.tracker.audit(&mut tracked.listing, 0, |_| true).unwrap();
     }
 }
+
+#[test]
+fn unrecorded_write_before_between_or_after_recorded_ones_is_in_the_next_cut() {
+    for foreign in [None, Some(0), Some(1), Some(2)] {
+        let mut tracked = with_a_saved_file();
+        let path = tracked.world.at("a");
+        let file = File::options().write(true).open(&path).unwrap();
+        for page in 0..3 {
+            let write = || file.write_all_at(b"new", page * 4096);
+            if foreign == Some(page) {
+                stamp::await_tick(stamp::now());
+                write().unwrap();
+            } else {
+                let changing = tracked.tracker.begin();
+                changing.record(Recorded::Bytes(inode(&path).unwrap(), page * 4096..page * 4096 + 3));
+                changing.trace(&file, write).unwrap();
+            }
+        }
+        assert_eq!(tracked.save(&[]).data_bytes() > 400_000, foreign.is_some());
+        assert_eq!(tracked.bypassed().as_deref(), foreign.map(|_| "a"));
+    }
+}

@@ -7,10 +7,11 @@ use std::path::PathBuf;
 
 use rangemap::RangeSet;
 
+use super::trace::Trace;
 use crate::agent::cut::stamp::Inode;
 use crate::files::tree::image::PAGE;
 
-/// Maximum number of inodes, names and ranges. Each takes 50 to 400 bytes.
+/// Maximum number of inodes, names and ranges. Each takes 50 to 600 bytes.
 const ITEMS_MAX: usize = 1 << 19;
 /// At that limit, ranges are rounded to a unit with this many more bits, at most this often.
 const COARSENING_BITS: u32 = 3;
@@ -38,6 +39,7 @@ pub(super) struct Changes {
     pub(super) names: HashSet<(Inode, OsString)>,
     /// The path of each inode at its first change, unless it is new or has none.
     pub(super) paths: HashMap<Inode, PathBuf>,
+    pub(super) traces: HashMap<Inode, Trace>,
     /// Whether changes were forgotten for lack of memory, so that anything may have changed.
     pub(super) has_overflowed: bool,
     /// The number of distinct bytes that were written.
@@ -70,7 +72,12 @@ impl Changes {
     /// Returns whether a change writes to a file that was neither created nor emptied since the last cut.
     pub(super) fn is_update(&self, change: &Change<'_>) -> bool {
         let Change::Bytes(file, bytes) = change else { return false };
-        bytes.end != WHOLE.end && self.inodes.get(file).and_then(RangeSet::first) != Some(&WHOLE)
+        bytes.end != WHOLE.end && !self.is_whole(*file)
+    }
+
+    /// Returns whether a file was created or emptied since the last cut.
+    pub(super) fn is_whole(&self, file: Inode) -> bool {
+        self.inodes.get(&file).and_then(RangeSet::first) == Some(&WHOLE)
     }
 
     fn add_bytes(&mut self, file: Inode, bytes: Range<u64>) {

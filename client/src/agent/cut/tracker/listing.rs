@@ -136,6 +136,7 @@ impl Listing {
     pub(super) fn update(&mut self, mut changes: Changes, on_unrecorded: impl FnOnce()) -> Result<(), Fault> {
         let notices = self.outside.take_notices();
         changes.has_overflowed |= notices.has_overflowed;
+        let traced = self.traced(&changes);
         self.mark_stale(changes);
         if self.mark_noticed(&notices) {
             on_unrecorded();
@@ -145,6 +146,7 @@ impl Listing {
         stale.iter().for_each(|path| self.forget(path));
         let read = stale.iter().try_for_each(|path| self.look_up(path)).and_then(|()| self.read_recorded());
         self.report_created(&notices);
+        self.check_traces(traced);
         self.outside.is_before_mount = false;
         if read.is_err() {
             self.stale.insert(PathBuf::new());

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | the [`Watch`] | changes by system calls | before each cut |
 //! | file leases | files that stay open or mapped | at the mount, and in each audit |
-//! | file times | the rest, unless the program changes the same file | in the audit that reaches the file |
+//! | a [`Trace`] | new times of a file that the program also writes | before each cut |
+//! | file times | the rest | in the audit that reaches the file |
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -16,6 +17,8 @@ use rustix::fs::{AtFlags, FileType, statat};
 
 use super::Listing;
 use crate::agent::cut::stamp::{self, FileStamp, Inode};
+use crate::agent::cut::tracker::changes::{Changes, WHOLE};
+use crate::agent::cut::tracker::trace::Trace;
 use crate::agent::cut::tracker::watch::{Evidence, Notices, Watch};
 use crate::files::tree::Found;
 use crate::files::writers::{self, Writers};
@@ -156,11 +159,36 @@ impl Listing {
         noticed.collect()
     }
 
+    /// Returns the files that `changes` rewrite in part, each with its stamp before the update.
+    pub(super) fn traced(&self, changes: &Changes) -> Vec<(Inode, Trace, Option<FileStamp>)> {
+        let partial = changes.traces.iter().filter(|(inode, _)| !changes.is_whole(**inode));
+        let listed = partial.filter(|(inode, _)| self.nodes.contains_key(inode));
+        listed.map(|(&inode, &trace)| (inode, trace, self.current_stamp(inode))).collect()
+    }
+
+    /// Counts all bytes of those files as changed, unless the mount's writes explain their stamps after the update.
+    pub(super) fn check_traces(&mut self, traced: Vec<(Inode, Trace, Option<FileStamp>)>) {
+        for (inode, trace, before) in traced {
+            let Some(node) = self.nodes.get(&inode).filter(|node| node.is_file()) else { continue };
+            match (before.zip(self.current_stamp(inode)), node.paths.first()) {
+                (Some((before, after)), _) if trace.explains(&before, &after) => continue,
+                (Some(_), Some(path)) => self.outside.report(path, inode),
+                _ => {}
+            }
+            self.revision.bytes.entry(inode).or_default().insert(WHOLE);
+        }
+    }
+
+    /// Returns the stamp of an inode, unless an update has yet to read it again.
+    fn current_stamp(&self, inode: Inode) -> Option<FileStamp> {
+        self.nodes.get(&inode).filter(|_| !self.recorded.contains(&inode)).map(|node| node.stamp)
+    }
+
     /// Returns whether the size or the modification time of a listed entry has changed, or `None` if it is gone.
     fn is_rewritten(&self, path: &Path) -> Option<bool> {
         let listed = self.nodes.get(&self.inode_at(path)?)?.stamp;
         let now = FileStamp::of(&statat(&self.root, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH).ok()?);
-        (now.inode == listed.inode).then_some((now.modified, now.size) != (listed.modified, listed.size))
+        (now.inode == listed.inode).then_some(now.is_written_since(&listed))
     }
 
     /// Returns the next `count` entries of a round through all of them.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use cairn_client::agent::cut::{Change, Changing, Inode, Tracker};
+use cairn_store::disk::FsType;
 use fuser::TimeOrNow;
 use rustix::fs::{
     self, AtFlags, CWD, FallocateFlags, FileType, Gid, Mode, OFlags, RenameFlags, Timespec, Timestamps, Uid,
@@ -19,7 +20,7 @@ use rustix::io::Errno;
 use super::caller::{self, Caller};
 use super::descriptors::{Access, proc_path};
 use super::inodes::{Inodes, inode_of};
-use super::nodes::{Id, Name};
+use super::nodes::{Id, Name, ROOT};
 
 /// The extended attribute that holds the ACL of a file.
 pub(super) const ACCESS_ACL: &str = "system.posix_acl_access";
@@ -53,11 +54,19 @@ pub(super) struct Attributes {
 pub(super) struct Passthrough {
     inodes: Arc<Inodes>,
     tracker: Arc<Tracker>,
+    /// Whether a write sets the times of its file before it returns.
+    has_local_times: bool,
 }
 
 impl Passthrough {
     pub(super) fn new(inodes: Arc<Inodes>, tracker: Arc<Tracker>) -> Self {
-        Self { inodes, tracker }
+        let has_local_times = inodes.file(ROOT, Access::Path).and_then(FsType::of).is_ok_and(FsType::has_local_times);
+        Self { inodes, tracker, has_local_times }
+    }
+
+    /// Runs an operation that may change the size or the modification time of `file`.
+    fn modify<T>(&self, changing: &Changing<'_>, file: &File, operation: impl FnOnce() -> Result<T>) -> Result<T> {
+        if self.has_local_times { changing.trace(file, operation) } else { operation() }
     }
 
     /// Begins a change of the entries `names`.
@@ -176,7 +185,7 @@ impl Passthrough {
         self.tracker.throttle(data.len());
         let changing = self.begin(caller, &[])?;
         changing.record(Change::Bytes(self.locate(&changing, id)?, offset..offset.saturating_add(data.len() as u64)));
-        write(&file, data, offset)
+        self.modify(&changing, &file, || write(&file, data, offset))
     }
 
     pub(super) fn allocate(&self, caller: Caller, id: Id, offset: u64, length: u64, mode: u32) -> Result<()> {
@@ -190,7 +199,7 @@ impl Passthrough {
         if mode.intersects(zeroing) {
             changing.record(Change::Bytes(self.locate(&changing, id)?, offset..offset.saturating_add(length)));
         }
-        Ok(fs::fallocate(file, mode, offset, length)?)
+        self.modify(&changing, &file, || Ok(fs::fallocate(&file, mode, offset, length)?))
     }
 
     /// Applies `new`. With `clears_set_id`, a truncation also clears the set-id bits.
@@ -213,7 +222,8 @@ impl Passthrough {
         if let Some(size) = new.size {
             changing.record(Change::Bytes(self.locate(&changing, id)?, size..u64::MAX));
             caller.keeping_set_id(!clears_set_id).assume()?;
-            self.inodes.file(id, Access::Write)?.set_len(size)?;
+            let writable = self.inodes.file(id, Access::Write)?;
+            self.modify(&changing, &writable, || writable.set_len(size))?;
         }
         if let Some(mode) = new.mode {
             caller.keeping_set_id(true).assume()?;
@@ -223,7 +233,7 @@ impl Passthrough {
         let mtime = new.mtime.filter(|time| new.size.is_none() || *time != TimeOrNow::Now);
         if new.atime.is_some() || mtime.is_some() {
             let times = Timestamps { last_access: timespec(new.atime), last_modification: timespec(mtime) };
-            fs::utimensat(CWD, proc_path(&file), &times, AtFlags::empty())?;
+            self.modify(&changing, &file, || Ok(fs::utimensat(CWD, proc_path(&file), &times, AtFlags::empty())?))?;
         }
         file.metadata()
     }
