@@ -117,7 +117,10 @@ impl Copying {
             None => (path.to_owned(), open_below(&self.root, path)?),
         };
         let mut bytes = vec![0; (end - start) as usize];
-        self.opened.insert(opened).1.read_exact_at(&mut bytes, start)?;
+        self.opened.insert(opened).1.read_exact_at(&mut bytes, start).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => io::Error::other(format!("another process has shortened {path:?}")),
+            _ => error,
+        })?;
         Ok(Some(Part { bytes, target: Arc::clone(&self.target), at: start.wrapping_add(shift) }))
     }
 }
