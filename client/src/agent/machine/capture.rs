@@ -45,6 +45,8 @@ pub(super) struct Cuts {
     captured: bool,
     /// Whether the path has the state of a captured command that crashed, and no version has it yet.
     has_unsaved_crash: bool,
+    /// Whether the command was seen writing a checkpoint.
+    has_seen_checkpoint: bool,
     /// The newest version when the command was last started.
     started_after: Version,
     /// The same for the last run that was saved while it ran. A restart that fails before its first save belongs to
@@ -94,12 +96,18 @@ impl Cuts {
 
     /// Records a look at the state of the running command.
     pub(super) fn observe(&mut self, settings: &Settings, look: &Look) {
+        self.has_seen_checkpoint |= look.open == Open::Checkpoint;
         self.captured = match (settings.capture, look.open) {
             (Capture::Closed, _) => false,
             (Capture::Pause | Capture::Mount | Capture::Sync, _) | (Capture::Auto, Open::Files) => true,
             (Capture::Auto, Open::Checkpoint) => !waits(settings),
             (Capture::Auto, Open::Nothing) => look.has_database,
         };
+    }
+
+    /// Returns whether files of an earlier ownership are as good as a cut, because they continue a series of cuts.
+    pub(super) fn is_continued_by(&self, settings: &Settings, look: &Look) -> bool {
+        settings.capture == Capture::Auto && look.follows_cut && !self.has_seen_checkpoint
     }
 
     pub(super) fn is_captured(&self) -> bool {

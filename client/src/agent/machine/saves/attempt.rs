@@ -116,9 +116,14 @@ impl Saves {
         if look.sound {
             return None;
         }
+        // A command that fails before it opens its files, as on a busy port, says nothing about them.
+        if goal == Goal::Killed && self.saved.is_none() && self.cuts.is_continued_by(context.settings, look) {
+            self.doubtful = None;
+            self.cuts.set_crashed();
+        }
         let is_captured = self.cuts.is_captured();
         if goal == Goal::Killed {
-            return (!is_captured).then_some("the command was killed, and its state may be half written");
+            return (!is_captured).then_some("the command failed or was killed, and its state may be half written");
         }
         let left = self.doubtful?;
         let rewritten = look.print.file != left.file;
