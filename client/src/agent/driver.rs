@@ -8,7 +8,7 @@
 //! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits;
-//! - `outage`: finds a deputy when the agent's own node is down.
+//! - `outage`: finds a deputy when the agent's own node cannot save.
 
 mod agent;
 mod fsyncs;

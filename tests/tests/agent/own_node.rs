@@ -1,11 +1,11 @@
-//! An agent whose own node is down saves through another node, and hands the name to a standby.
+//! An agent whose own node is down or full saves through another node, and hands the name to a standby.
 
 use std::fs;
 
 use cairn_tests::agent::{Agent, COUNTER};
 use cairn_tests::lines::{cairn, start};
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run};
+use cairn_tests::{Cluster, Run, prepared};
 
 /// Starts the counter on n1, with only that endpoint, and a standby on n2.
 fn owner_and_standby(cluster: &Cluster, more: &[&str]) -> (Agent, Agent) {
@@ -45,4 +45,14 @@ fn nothing_is_lost_with_the_node_and_the_agent_stands_by_on_its_replacement() {
     cluster.until_state("n2", "n1", "up");
     cairn(&cluster, "n2", "move app --to n1").expect(0);
     assert_continues(&second, &first);
+}
+
+#[test]
+fn state_that_outgrows_its_node_moves_to_the_standby() {
+    let cluster = prepared::start(3, 0, &[("n1", "node.capacity", "1MiB")]);
+    let grow = r#"yes | head -c 2000000 > "$CAIRN_STATE.new"; mv "$CAIRN_STATE.new" "$CAIRN_STATE"; exec sleep 600"#;
+    let mut first = start(&cluster, "n1", "app", &["--hand-over-after", "1s"], grow);
+    first.until("started");
+    let second = start(&cluster, "n2", "app", &[], r#"echo "finds $(wc -c < "$CAIRN_STATE")"; exec sleep 600"#);
+    assert_eq!(second.until_output("finds "), "2000000");
 }

@@ -46,6 +46,14 @@ pub struct SaveTerms {
     pub archive: Option<Policy>,
 }
 
+/// The consecutive saves for which the local node has had no room.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Refusals {
+    pub(super) count: u32,
+    /// The size of the last one, in bytes.
+    pub(super) size: u64,
+}
+
 /// The values that an agent's operations share.
 pub(super) struct Agent<'a, H> {
     pub(super) host: &'a H,
@@ -54,8 +62,9 @@ pub(super) struct Agent<'a, H> {
     pub(super) client: Client,
     /// Client of any node.
     pub(super) anywhere: Client,
-    /// Client of the node that commits the saves of a hand-over, while the local node is down.
+    /// Client of the node that commits the saves of a hand-over, while the local node cannot.
     pub(super) deputy: RefCell<Option<Client>>,
+    pub(super) refusals: Cell<Refusals>,
     /// The current mark. Its file is older if the last write has failed.
     mark: RefCell<Option<Mark>>,
     /// The digest of the state that was last hashed or loaded, with its fingerprint.
@@ -72,6 +81,7 @@ impl<'a, H: Host> Agent<'a, H> {
             config,
             anywhere: host.any_client(client.timeout()),
             deputy: RefCell::default(),
+            refusals: Cell::default(),
             client,
             mark: RefCell::new(host.read_mark()),
             hashed: Cell::default(),
@@ -95,8 +105,13 @@ impl<'a, H: Host> Agent<'a, H> {
         client.send(&request).await.or_else(default_if_unknown)
     }
 
-    pub(super) async fn situation(&self) -> Result<Situation, Error> {
-        let request = ShowSituation { name: self.name().clone(), wait: self.anywhere.wait() };
+    pub(super) async fn situation(&self, is_node_sick: bool) -> Result<Situation, Error> {
+        let request = ShowSituation {
+            name: self.name().clone(),
+            is_node_sick,
+            refused_size: self.refusals.get().size,
+            wait: self.anywhere.wait(),
+        };
         self.anywhere.send(&request).await.or_else(default_if_unknown)
     }
 

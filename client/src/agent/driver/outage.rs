@@ -1,4 +1,4 @@
-//! Notices that the agent's own node is down, and finds a deputy through which the state can still be saved (R22).
+//! Notices that the agent's own node is down, hung or full, and finds a deputy that can still save the state (R22).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use crate::protocol::api::Error;
 
 /// Interval between two checks of the node, and the time-out of each.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of consecutive saves that a working node may refuse for lack of room.
+const REFUSALS_MAX: u32 = 1;
 /// Delays after failed hand-overs in one outage. Each attempt interrupts the application.
 const ATTEMPT_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(60), Duration::from_secs(3600));
 
@@ -38,7 +40,7 @@ impl<'a, H: Host> Outage<'a, H> {
         Self { agent, probe: agent.host.local_client(PROBE_INTERVAL), next: Cell::default() }
     }
 
-    /// Waits until the node has been down for `--hand-over-after` and a deputy is named. Returns a client of the deputy.
+    /// Waits until the node has failed for `--hand-over-after` and a deputy is named. Returns a client of the deputy.
     pub(super) async fn until_deputy(&self, epoch: Epoch) -> Client {
         let Some(after) = self.agent.config.settings.hand_over_after else { return std::future::pending().await };
         let now = || self.agent.host.clock().now().since_boot();
@@ -63,14 +65,20 @@ impl<'a, H: Host> Outage<'a, H> {
         }
     }
 
-    /// Returns whether the node is still the one that owns the name, and reaches a quorum.
+    /// Returns whether the node is still the one that owns the name, has space, and reaches a quorum.
     async fn works(&self) -> bool {
-        self.agent.host.has_node() && self.probe.show(self.agent.name()).await.is_ok()
+        self.agent.host.has_node()
+            && self.agent.refusals.get().count <= REFUSALS_MAX
+            && self.probe.show(self.agent.name()).await.is_ok()
     }
 
     async fn name_deputy(&self, epoch: Epoch) -> Result<Option<Client>, Error> {
         let agent = self.agent;
-        let Some(deputy) = agent.situation().await?.deputy else { return Ok(None) };
+        let situation = agent.situation(false).await?;
+        // That reply proves a quorum, so a node that still fails is at fault itself.
+        let is_sick = situation.deputy.is_none() && situation.has_standby && !self.works().await;
+        let situation = if is_sick { agent.situation(true).await? } else { situation };
+        let Some(deputy) = situation.deputy else { return Ok(None) };
         // The report goes through the deputy, which proves that this machine reaches it.
         let client = agent.anywhere.redirected(deputy.endpoint, agent.client.timeout());
         let is_named = agent.report(&client, Report::Owner(epoch, OwnerReport::Deputy(deputy.node))).await?;

@@ -15,11 +15,11 @@ use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::agent::Agent;
+use super::agent::{Agent, Refusals};
 use crate::agent::cut::Fingerprint;
 use crate::agent::host::{Hook, Host, StagedState};
 use crate::agent::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
-use crate::protocol::api::agent::{SYNCED_IN, is_synced_in};
+use crate::protocol::api::agent::{NO_OWN_ROOM, SYNCED_IN, is_synced_in};
 use crate::protocol::api::{Code, Error, SegmentDetail};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::save::{SaveOptions, SaveOutcome};
@@ -74,6 +74,7 @@ impl<'a, H: Host> Saver<'a, H> {
 
     /// Records the newest version, its digest if known, and the segment's labels.
     pub(super) async fn begin(&self, version: Option<Version>, digest: Option<Digest>, labels: Labels) {
+        self.agent.refusals.take();
         *self.newest.lock().await = Newest { version, digest, labels, ..Newest::default() };
     }
 
@@ -174,6 +175,15 @@ impl<'a, H: Host> Saver<'a, H> {
     }
 
     async fn try_save(&self, save: SaveOrder, newest: &mut Newest) -> Result<Event, Unsaved> {
+        let saved = self.stage_and_commit(save, newest).await;
+        // A hand-over that fails must not reset its back-off.
+        if saved.is_ok() && self.agent.deputy.borrow().is_none() {
+            self.agent.refusals.take();
+        }
+        saved
+    }
+
+    async fn stage_and_commit(&self, save: SaveOrder, newest: &mut Newest) -> Result<Event, Unsaved> {
         let agent = self.agent;
         let cut = agent.host.last_cut().filter(|_| save.cut && save.origin != Origin::Synced);
         for _ in 0..TRIES {
@@ -190,7 +200,7 @@ impl<'a, H: Host> Saver<'a, H> {
                 newest.cut = cut;
                 return Ok(newest.unchanged());
             }
-            let kind = staged.kind();
+            let (kind, size) = (staged.kind(), staged.size());
             match newest.commit(agent, save, staged).await {
                 Ok(event) => {
                     newest.cut = cut;
@@ -203,6 +213,10 @@ impl<'a, H: Host> Saver<'a, H> {
                     if save.cut && save.live {
                         return Err(Unsaved::Overtaken(error.into()));
                     }
+                }
+                Err(Fault::Request(error)) if error.message.contains(NO_OWN_ROOM) => {
+                    agent.refusals.update(|before| Refusals { count: before.count.saturating_add(1), size });
+                    return Err(Unsaved::Failed(error.into()));
                 }
                 Err(fault) => return Err(Unsaved::Failed(fault)),
             }

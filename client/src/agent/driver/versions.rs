@@ -22,7 +22,7 @@ pub(super) async fn review<H: Host>(agent: &Agent<'_, H>) -> Event {
             origin: labels.get(&detail.version).map(Origin::of).unwrap_or_default(),
             pinned: detail.pinned,
         });
-        Ok::<_, Fault>(History { versions: versions.collect(), situation: agent.situation().await? })
+        Ok::<_, Fault>(History { versions: versions.collect(), situation: agent.situation(false).await? })
     };
     history.await.map_or_else(Event::Failed, Event::Reviewed)
 }

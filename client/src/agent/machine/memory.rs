@@ -1,6 +1,7 @@
 //! The state that outlives a phase and an ownership.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
@@ -24,6 +25,8 @@ pub(super) struct Memory {
     pub(super) trouble: Option<String>,
     /// The end of the last command, if the loss of the lease has prevented its last save.
     pub(super) unsaved_stop: Option<UnsavedStop>,
+    /// The time at which the agent last gave up the name because its node could not save.
+    pub(super) evacuated_at: Option<Duration>,
 }
 
 /// The state of a stopped command that is fit to be saved. It is not in the mark, because the files are not synced.
@@ -39,7 +42,16 @@ pub(super) struct UnsavedStop {
 
 impl Memory {
     pub(super) fn new(name: Name, mark: Option<Mark>, resumed: bool) -> Self {
-        Self { name, written: mark.clone(), mark, segment: None, resumed, trouble: None, unsaved_stop: None }
+        Self {
+            name,
+            written: mark.clone(),
+            mark,
+            segment: None,
+            resumed,
+            trouble: None,
+            unsaved_stop: None,
+            evacuated_at: None,
+        }
     }
 
     /// Returns the mark if it has changed since it was last written, and records it as written.

@@ -450,7 +450,7 @@ fn failed(code: u8, message: String) -> Exit {
 fn purpose(task: Task) -> String {
     match task {
         Task::HandOver => "an operator is moving the name to another node".into(),
-        Task::Evacuate => "this machine's node is down, so the name is handed over to a standby".into(),
+        Task::Evacuate => "this machine's node cannot save, so the name is handed over to a standby".into(),
         Task::RollBack(version) => format!("an operator is rolling back to version {version}"),
     }
 }

@@ -287,7 +287,10 @@ impl Saving {
                     );
                     Next::Enter(Transition::Restarted(self.own))
                 }
-                (None, true) => Next::leave(Departure::Standby),
+                (None, true) => {
+                    context.memory.evacuated_at = Some(context.now);
+                    Next::leave(Departure::Standby)
+                }
                 (None, false) => Next::leave(Departure::Exit(Exit::Done)),
             };
         }

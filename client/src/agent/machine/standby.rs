@@ -257,6 +257,10 @@ impl Standby {
                 context.say_once(Topic::StandingBy, None, text);
                 self.step = StandbyStep::Pausing(context.now + DEFER_INTERVAL);
             }
+            // A full node can still claim, and would be faster than the standby to which it has handed over.
+            (Turn::Claim(_), _) if context.memory.evacuated_at.is_some_and(|at| context.now < at + MOVE_MAX) => {
+                self.step = StandbyStep::Pausing(context.now + DEFER_INTERVAL);
+            }
             (Turn::Claim(_), None) if context.settings.managed && here == Here::Nothing => {
                 return Next::Enter(Transition::Expecting);
             }

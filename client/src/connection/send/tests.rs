@@ -139,7 +139,8 @@ async fn request_is_not_retried_in_another_cluster() {
 
 #[tokio::test]
 async fn unknown_request_differs_from_an_invalid_one() {
-    let request = ShowSituation { name: "app".parse().unwrap(), wait: Duration::ZERO };
+    let request =
+        ShowSituation { name: "app".parse().unwrap(), is_node_sick: false, refused_size: 0, wait: Duration::ZERO };
     for (endpoint, is_unknown) in [("0.1.0:1", true), ("0.2.0:1", true), ("mistyped", false)] {
         let error = client(&[endpoint]).0.send(&request).await.unwrap_err();
         assert_eq!((error.code, is_unknown_request(&error)), (Code::Invalid, is_unknown), "{error}");

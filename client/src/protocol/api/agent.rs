@@ -14,6 +14,9 @@ use serde::{Deserialize, Serialize};
 /// Label of the saves of `--sync`. Its value is the epoch, in which only the agent may save new content (R23).
 pub const SYNCED_IN: &str = "synced-in";
 
+/// The words by which an agent recognises that its own node is full.
+pub const NO_OWN_ROOM: &str = "this node has no space for its own copy";
+
 /// Returns whether these labels come from an agent that runs with `--sync` in this epoch.
 pub fn is_synced_in(labels: &Labels, epoch: Epoch) -> bool {
     labels.get(SYNCED_IN).is_some_and(|value| *value == epoch.to_string())
@@ -39,6 +42,12 @@ pub struct SendReport {
 pub struct ShowSituation {
     /// The segment's name.
     pub name: Name,
+    /// Choose a deputy even if the owner's node is up, because the agent cannot save through it.
+    #[serde(default)]
+    pub is_node_sick: bool,
+    /// The size of the version for which that node has no room, in bytes, or else 0.
+    #[serde(default)]
+    pub refused_size: u64,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
 }

@@ -3,6 +3,7 @@
 //! A lower `--keep` usually takes effect with the commit. On full nodes no commit succeeds, so the save applies the
 //! number by itself, and the client retries.
 
+use cairn_client::protocol::api::agent::NO_OWN_ROOM;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_store::disk::Ticket;
 use cairn_store::level::Level;
@@ -18,7 +19,7 @@ pub(super) const FREE_SPACE: &str =
 
 /// Returns the error for a node without space for the owner's copy, which is always required.
 pub(super) fn no_room() -> Error {
-    let message = "durability not reached: this node has no space for its own copy; nothing was committed";
+    let message = format!("durability not reached: {NO_OWN_ROOM}; nothing was committed");
     Error::new(Code::Durability, message).hint(FREE_SPACE)
 }
 

@@ -33,7 +33,7 @@ impl Service {
 
     pub(crate) async fn show_situation(
         &self,
-        ShowSituation { name, wait }: ShowSituation,
+        ShowSituation { name, is_node_sick, refused_size, wait }: ShowSituation,
     ) -> Result<Situation, Error> {
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
@@ -46,8 +46,10 @@ impl Service {
         let mut failed_on = failing.iter().flat_map(|failing| &failing.nodes);
         let newest = segment.versions.get(&segment.head);
         let holders = newest.iter().flat_map(|newest| newest.durable()).map(|copy| copy.node).collect();
-        let size = newest.map_or(0, |newest| newest.size);
-        let chosen = segment.owner.and_then(|owner| deputy(&candidates(&state), owner, &standbys, holders, size));
+        let size = newest.map_or(0, |newest| newest.size).max(refused_size);
+        let chosen = segment
+            .owner
+            .and_then(|owner| deputy(&candidates(&state), owner, is_node_sick, &standbys, holders, size));
         let member = chosen.and_then(|node| state.members.get(&node));
         Ok(Situation {
             failing_for: failing.map(|failing| failing.span).unwrap_or_default(),
