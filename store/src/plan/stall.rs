@@ -11,6 +11,10 @@ use crate::id::NodeId;
 
 /// Bytes per second that a healthy disk makes durable at least.
 const SYNC_RATE_MIN: u64 = 16 << 20;
+/// A push makes no progress while it is this many times slower than a finished one, and below this rate in bytes per
+/// second. A healthy node behind a link of 100 Mbit/s is faster.
+const SLOWDOWN_MAX: f64 = 16.0;
+const PUSH_RATE_MIN: f64 = (8 << 20) as f64;
 
 /// The progress of a running push.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,9 +27,14 @@ pub struct PushProgress {
     pub is_queued: bool,
 }
 
-/// The latest progress of each push of one save, and the time at which it was first seen.
+/// The pushes of one save.
 #[derive(Debug, Default)]
-pub struct Stalls(BTreeMap<NodeId, (PushProgress, Duration)>);
+pub struct Stalls {
+    /// The latest progress of each push, and the time at which it was first seen.
+    pushes: BTreeMap<NodeId, (PushProgress, Duration)>,
+    /// Bytes per second up to which a push makes no progress.
+    rate_min: f64,
+}
 
 impl Stalls {
     /// Records the running pushes. Returns the targets without progress for `limit`, plus the time to sync their bytes.
@@ -37,19 +46,23 @@ impl Stalls {
     ) -> BTreeSet<NodeId> {
         let mut stalled = BTreeSet::new();
         for (node, push) in pushes {
-            let known = self.0.get(&node).filter(|(known, _)| *known == push && !push.is_queued);
-            let since = known.map_or(now, |(_, since)| *since);
-            self.0.insert(node, (push, since));
-            if now.saturating_sub(since) >= limit + Duration::from_secs(push.written / SYNC_RATE_MIN) {
+            let (known, since) = self.pushes.entry(node).or_insert((push, now));
+            let bytes = push.done.abs_diff(known.done).max(push.written.abs_diff(known.written));
+            if bytes as f64 > self.rate_min * limit.as_secs_f64() || push.is_queued || known.is_queued {
+                (*known, *since) = (push, now);
+            }
+            if now.saturating_sub(*since) >= limit + Duration::from_secs(push.written / SYNC_RATE_MIN) {
                 stalled.insert(node);
             }
         }
         stalled
     }
 
-    /// Gives all targets their full time again, after a receipt.
-    pub fn restart(&mut self) {
-        self.0.clear();
+    /// Gives all targets their full time again, after one has made these bytes durable in this time.
+    pub fn restart(&mut self, bytes: u64, taken: Duration) {
+        let rate = bytes as f64 / taken.as_secs_f64().max(f64::MIN_POSITIVE);
+        self.rate_min = (rate / SLOWDOWN_MAX).clamp(self.rate_min, PUSH_RATE_MIN);
+        self.pushes.clear();
     }
 }
 
@@ -59,6 +72,19 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn moving_push_stalls_only_if_it_is_slow_and_another_was_far_faster() {
+        for (finished_mib, mib, expected) in [(100, 1, true), (10, 1, false), (1000, 10, false)] {
+            let mut stalls = Stalls::default();
+            stalls.restart(finished_mib << 20, Duration::from_secs(1));
+            let has_stalled = (0..20).any(|second| {
+                let push = PushProgress { done: (second * mib) << 20, ..PushProgress::default() };
+                !stalls.observe(Duration::from_secs(second), Duration::from_secs(4), [(NodeId(1), push)]).is_empty()
+            });
+            assert_eq!(has_stalled, expected, "{mib} MiB/s beside {finished_mib}");
+        }
+    }
+
     proptest! {
         #[test]
         fn only_a_started_push_without_progress_stalls(limit in 1..20u64, syncing in 0..20u64, receipt in 0..60u64) {
@@ -66,7 +92,7 @@ mod tests {
             let silent = PushProgress { written: syncing * SYNC_RATE_MIN, ..PushProgress::default() };
             for second in 0..60 {
                 if second == receipt {
-                    stalls.restart();
+                    stalls.restart(0, Duration::ZERO);
                 }
                 let pushes = [silent, PushProgress { done: second, ..silent }, PushProgress { is_queued: true, ..silent }];
                 let pushes = (1..).map(NodeId).zip(pushes);

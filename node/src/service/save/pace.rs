@@ -18,6 +18,7 @@ const STALL_FACTOR: u32 = 2;
 /// The measurements of one save.
 #[derive(Default)]
 pub(super) struct Pace {
+    began: Duration,
     meters: BTreeMap<NodeId, Arc<Meter>>,
     /// The cost of each push of a patched version that is large or frequent.
     costs: BTreeMap<NodeId, Arc<PushCost>>,
@@ -28,6 +29,10 @@ pub(super) struct Pace {
 }
 
 impl Pace {
+    pub(super) fn new(now: Duration) -> Self {
+        Self { began: now, ..Self::default() }
+    }
+
     /// Starts to measure the push to `node`.
     pub(super) fn track(&mut self, node: NodeId, meter: Arc<Meter>, cost: Option<Arc<PushCost>>) {
         self.meters.insert(node, meter);
@@ -35,9 +40,10 @@ impl Pace {
     }
 
     /// Records a target's receipt.
-    pub(super) fn record_replica(&mut self, now: Duration) {
+    pub(super) fn record_replica(&mut self, node: NodeId, now: Duration) {
         self.first_replica_at.get_or_insert(now);
-        self.stalls.restart();
+        let bytes = self.meters.get(&node).map_or(0, |meter| meter.transferred());
+        self.stalls.restart(bytes, now.saturating_sub(self.began));
         self.stalled.clear();
     }
 

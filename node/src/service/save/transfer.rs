@@ -95,7 +95,7 @@ impl Replication {
             tolerance,
             renewed_at: order.core.env.clock.now(),
             progress: Arc::default(),
-            pace: Pace::default(),
+            pace: Pace::new(order.core.env.clock.now()),
             order,
             wish,
             pending: BTreeSet::new(),
@@ -326,7 +326,7 @@ impl Replication {
             TaskResult::Target(node, Ok(receipt)) => {
                 self.pending.remove(&node);
                 self.receipts.insert(node, receipt);
-                self.pace.record_replica(self.order.core.env.clock.now());
+                self.pace.record_replica(node, self.order.core.env.clock.now());
                 Ok(Some(receipt))
             }
             TaskResult::Target(node, Err(PushError::Skipped)) => {
