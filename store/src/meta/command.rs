@@ -4,6 +4,7 @@
 //! only checks. The enums are written to the log, so new variants must be added at the end.
 
 mod access;
+mod arguments;
 mod level;
 mod steer;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::{AccessCommand, NewKey};
+pub use self::arguments::{Commit, Finding, Scope, Source};
 pub use self::steer::{Kept, RollBack, SteerCommand};
 use crate::access::{NodeKeys, Who};
 use crate::application::Report;
@@ -24,7 +26,7 @@ use crate::level::Level;
 pub use crate::meta::reply::{Outcome, Rejection, Reply};
 use crate::name::Name;
 use crate::node::Profile;
-use crate::segment::{Ack, CopyState, Epoch, Kind, Receipt, Segment, Version};
+use crate::segment::{Epoch, Kind, Receipt, Segment, Version};
 use crate::time::{LogTime, WallTime};
 
 /// One entry of the log.
@@ -292,7 +294,7 @@ pub enum Command {
         commit: Commit,
         /// The new archive policy. `None` keeps the current one.
         policy: Option<Policy>,
-        /// The receipt for the version's object, if it has already been uploaded. [`Ack::Global`] requires it.
+        /// The receipt for the version's object, if it has already been uploaded. `Ack::Global` requires it.
         object: Option<ObjectReceipt>,
     },
     /// Records a member's access to global storage.
@@ -431,69 +433,4 @@ pub enum Command {
         /// Whether the version is pinned from the start.
         pin: bool,
     },
-}
-
-/// Identifies the state from which a cluster is restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The revision of its state.
-    pub revision: u64,
-}
-
-/// The new version that a [`Command::Commit`] asks for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Commit {
-    /// The segment.
-    pub segment: SegmentId,
-    /// The node that saved.
-    pub owner: NodeId,
-    /// The epoch in which it saved.
-    pub epoch: Epoch,
-    /// The head that the new version follows.
-    pub after: Version,
-    /// Size in bytes.
-    pub size: u64,
-    /// BLAKE3 of the bytes.
-    pub digest: Digest,
-    /// The holders' receipts, including the owner's.
-    pub receipts: Vec<Receipt>,
-    /// Requested number of durable copies on other nodes.
-    pub wanted: u8,
-    /// Determines how many of those copies must be durable at the commit.
-    pub ack: Ack,
-    /// Number of versions to keep from now on, or [`KEEP_UNCHANGED`](crate::segment::KEEP_UNCHANGED).
-    pub keep: u32,
-    /// Labels to set.
-    pub labels: BTreeMap<String, String>,
-}
-
-/// The problem that a holder found with its copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Finding {
-    /// The bytes do not match the digest.
-    Corrupt,
-    /// The file does not exist.
-    Missing,
-}
-
-impl From<Finding> for CopyState {
-    fn from(finding: Finding) -> Self {
-        match finding {
-            Finding::Corrupt => Self::Corrupt,
-            Finding::Missing => Self::Missing,
-        }
-    }
-}
-
-/// The part of a segment that [`Command::Unregister`] removes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Scope {
-    /// The whole segment, which frees the name.
-    Segment,
-    /// The segment, but only if it has no version and has not been claimed since its registration.
-    IfEmpty,
-    /// One version.
-    Version(Version),
 }
