@@ -80,15 +80,16 @@ def test_move_refuses_to_remove_an_older_pinned_version(fs, client, name):
         move(fs, name, ["a"], "a", "b")
 
 
-def test_move_keeps_a_source_that_is_rewritten_after_its_copy(fs, client, name, monkeypatch):
-    def remove_and_rewrite(removed):
+@pytest.mark.parametrize("rewritten", ["a", "b"])
+def test_move_keeps_a_source_that_is_rewritten_after_its_copy(fs, client, name, monkeypatch, rewritten):
+    def rewrite_and_remove(removed, **condition):
         monkeypatch.undo()
-        client.rm(removed)
-        put(client, f"{name}/b", b"newer")
+        put(client, f"{name}/{rewritten}", b"newer")
+        client.rm(removed, **condition)
 
-    monkeypatch.setattr(fs._client, "rm", remove_and_rewrite)
+    monkeypatch.setattr(fs._client, "rm", rewrite_and_remove)
     move(fs, name, ["a", "b"], ["a", "b"], ["c", "d"])
-    assert contents(fs, name) == {"b": "newer", "c": "a", "d": "b"}
+    assert contents(fs, name) == {rewritten: "newer", "c": "a", "d": "b"}
 
 
 @pytest.mark.parametrize(("mode", "content"), [("wb", b"whole"), ("w", "whole")])

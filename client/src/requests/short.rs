@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_store::access::NodeKeys;
+use cairn_store::digest::Digest;
 use cairn_store::id::{Incarnation, NodeId, RequestId};
 use cairn_store::level::Level;
 use cairn_store::meta::RestoreStep;
@@ -15,7 +16,7 @@ use crate::connection::retry::PAUSE_MIN;
 use crate::connection::{Client, is_unknown_request};
 use crate::protocol::api::short::{
     CheckHealth, CheckRemoval, CheckStop, CountSkipped, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs,
-    SetDrain, ShowDrain, ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
+    RemoveIfNewest, SetDrain, ShowDrain, ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
 };
 use crate::protocol::api::upgrade::{Admitted, CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade, Upgrade};
 use crate::protocol::api::{
@@ -72,6 +73,11 @@ impl Client {
     pub async fn remove(&self, request: RequestId, name: &Name, version: Option<Version>) -> Result<(), Error> {
         let wait = self.wait_in_all();
         self.send(&RemoveRequest { request, wait, name: name.clone(), version, dry_run: false }).await
+    }
+
+    /// Removes a segment if its newest version has this digest.
+    pub async fn remove_if_newest(&self, request: RequestId, name: &Name, digest: Digest) -> Result<(), Error> {
+        self.send(&RemoveIfNewest { request, name: name.clone(), digest, wait: self.wait_in_all() }).await
     }
 
     /// Checks whether [`Client::remove`] would be refused now. Removes nothing.

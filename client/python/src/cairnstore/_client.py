@@ -270,10 +270,13 @@ class Client:
         """Returns the versions that a segment keeps, oldest first."""
         return self.show(name).versions
 
-    def rm(self, *names: str, version: int | None = None) -> None:
-        """Removes segments with all their versions, even pinned ones, or only one `version` of each."""
+    def rm(self, *names: str, version: int | None = None, if_digest: str | None = None) -> None:
+        """Removes segments with all their versions, even pinned ones, or only one `version` of each.
+
+        With `if_digest`, a segment whose newest version has another digest raises `conflict`.
+        """
         if names:
-            self._program.run(command("rm", *names, version=version, yes=True))
+            self._program.run(command("rm", *names, version=version, if_digest=if_digest, yes=True))
 
     def pin(self, name: str, version: int) -> None:
         """Protects a version from retention."""

@@ -223,6 +223,11 @@ class CairnFileSystem(AbstractFileSystem):
     def _remove_copied(self, path: str, copied: Version) -> None:
         with ignoring("not_found"):
             if self._movable_head(path) == copied:
+                with ignoring("conflict"), ignoring("invalid"):
+                    self._client.rm(_name(path), if_digest=copied.digest)
+                    return
+            # A cluster before 0.4.0 refuses the condition. Any other refusal is raised again.
+            if self._movable_head(path) == copied:
                 self._client.rm(_name(path))
             else:
                 log.warning("cairn://%s has changed during its move, and is not removed", path)

@@ -50,6 +50,7 @@ macro_rules! with_calls {
             short::ShowSegment => "show" -> api::SegmentDetail, reads;
             WatchRequest => "watch" -> api::Watched, reads;
             RemoveRequest => "remove" -> (), |remove| !remove.dry_run;
+            short::RemoveIfNewest => "remove_if_newest" -> (), changes;
             PinRequest => "pin" -> (), changes;
             UnpinRequest => "unpin" -> (), changes;
             ClaimRequest => "claim" -> api::Claimed, changes;

@@ -1,7 +1,9 @@
-//! The requests that release 0.1.0 sent as bare arguments.
+//! The requests with few arguments. Release 0.1.0 sent those that it had as bare arguments.
 
 use std::time::Duration;
 
+use cairn_store::digest::Digest;
+use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,20 @@ pub struct ShowSegment {
     /// The segment's name.
     pub name: Name,
     /// Longest time to wait for a quorum.
+    pub wait: Duration,
+}
+
+/// A request to remove a segment whose newest version has a known content. It is no field of
+/// [`RemoveRequest`](super::RemoveRequest), because an older node would ignore the condition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveIfNewest {
+    /// The id, which is the same for every retry.
+    pub request: RequestId,
+    /// The segment's name.
+    pub name: Name,
+    /// The digest that the newest version must have.
+    pub digest: Digest,
+    /// Time for which the client will keep retrying.
     pub wait: Duration,
 }
 

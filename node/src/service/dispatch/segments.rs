@@ -3,13 +3,14 @@
 use cairn_client::protocol::api::agent::{SendReport, ShowFormerOwner, ShowSituation};
 use cairn_client::protocol::api::apps::ListApps;
 use cairn_client::protocol::api::file::{Load, Save, ShowAttributes};
-use cairn_client::protocol::api::short::ShowSegment;
+use cairn_client::protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client::protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
 use cairn_client::protocol::api::{
     ClaimRequest, ListRequest, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest, WatchRequest,
 };
 use cairn_store::access::Right;
 use cairn_store::id::RequestId;
+use cairn_store::meta::Scope;
 use cairn_store::name::Name;
 use cairn_store::steering::{Rule, Task};
 
@@ -86,6 +87,14 @@ impl Handle for RemoveRequest {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
         let asked = service.change_of("rm", &[Right::Rm], &self.name, &mut self.request);
         service.guard(if self.dry_run { asked.reading() } else { asked }, service.remove_segment(self)).await
+    }
+}
+
+impl Handle for RemoveIfNewest {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("rm", &[Right::Rm], &self.name, &mut self.request);
+        let scope = Scope::IfNewest(self.digest);
+        service.guard(asked, service.remove_scope(&self.name, self.request, scope, self.wait)).await
     }
 }
 

@@ -134,8 +134,18 @@ impl Service {
             let foretold = state.can_unregister(segment.id, scope);
             return errors::answer(&self.core, &name, foretold.map(|()| Outcome::Done)).map(drop);
         }
+        self.remove_scope(&name, id, scope, wait).await
+    }
+
+    pub(crate) async fn remove_scope(
+        &self,
+        name: &Name,
+        id: RequestId,
+        scope: Scope,
+        wait: Duration,
+    ) -> Result<(), Error> {
         let what = format!("remove {scope:?}");
-        self.change(&name, id, &what, wait, |request, segment| Command::Unregister { request, segment, scope })
+        self.change(name, id, &what, wait, |request, segment| Command::Unregister { request, segment, scope })
             .await
             .map(drop)
     }

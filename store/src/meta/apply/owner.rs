@@ -186,7 +186,12 @@ impl State {
         match scope {
             Scope::IfEmpty if !segment.versions.is_empty() => Err(Rejection::NotEmpty),
             Scope::Version(version) => check_removable(segment, version),
-            Scope::Segment => self.check_unleased(segment),
+            Scope::IfNewest(digest)
+                if segment.versions.get(&segment.head).is_none_or(|head| head.digest != digest) =>
+            {
+                Err(Rejection::HeadMoved { head: segment.head })
+            }
+            Scope::Segment | Scope::IfNewest(_) => self.check_unleased(segment),
             Scope::IfEmpty => {
                 self.check_unleased(segment)?;
                 // Only the registration's own epoch may undo it. A higher epoch means that the name was claimed
@@ -201,7 +206,7 @@ impl State {
         self.can_unregister(id, scope)?;
         match scope {
             Scope::Version(version) => self.remove_version(id, version),
-            Scope::Segment | Scope::IfEmpty => {
+            Scope::Segment | Scope::IfEmpty | Scope::IfNewest(_) => {
                 self.end(id);
                 Ok(Outcome::Done)
             }

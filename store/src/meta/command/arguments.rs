@@ -71,4 +71,6 @@ pub enum Scope {
     IfEmpty,
     /// One version.
     Version(Version),
+    /// The segment, but only if its newest version has this digest. Since level 5.
+    IfNewest(Digest),
 }

@@ -1,6 +1,6 @@
 //! The level of each command.
 
-use super::{Command, SteerCommand};
+use super::{Command, Scope, SteerCommand};
 use crate::level::Level;
 use crate::steering::Rule;
 
@@ -15,6 +15,7 @@ impl Command {
             Self::Steer(_) => Level::STEERING,
             Self::Measured { .. } | Self::Uploading { .. } => Level::PATCHES,
             Self::Report { .. } | Self::FirstTree { .. } => Level::APPLICATIONS,
+            Self::Unregister { scope: Scope::IfNewest(_), .. } => Level::CONDITIONAL_REMOVAL,
             Self::Admit { .. } => Level(3),
             // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }

@@ -51,6 +51,15 @@ fn commands_since_0_2_0_match_their_fixture() {
 }
 
 #[test]
+fn commands_since_0_4_0_match_their_fixture() {
+    let scope = Scope::IfNewest(Digest::of(b"bytes"));
+    let request = Request { id: RequestId(Uuid::from_u128(5)), until: LogTime(60_000) };
+    let remove = Command::Unregister { request, segment: SegmentId(Uuid::from_u128(1)), scope };
+    assert_eq!(remove.level(), Level(5));
+    assert_written_as("log-commands-0.4.0.bin", vec![remove]);
+}
+
+#[test]
 fn commands_since_0_3_0_match_their_fixture() {
     let (segment, node) = (SegmentId(Uuid::from_u128(1)), NodeId(2));
     let [Command::SaveWith { request, commit, policy, object, pin, .. }, _] = attribute_commands() else {

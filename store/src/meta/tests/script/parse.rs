@@ -218,6 +218,7 @@ pub(super) fn command(
             scope: match words.or("scope", "segment") {
                 "segment" => Scope::Segment,
                 "if-empty" => Scope::IfEmpty,
+                "if-newest" => Scope::IfNewest(printer.know(words.or("bytes", "abc"))),
                 one => Scope::Version(version(one)),
             },
         },

@@ -8,6 +8,7 @@ use cairn_client::input::{size, time};
 use cairn_client::protocol::request_id;
 use cairn_client::requests::fetch::Range;
 use cairn_client::views::{self, Order};
+use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -158,6 +159,9 @@ pub(crate) struct RmArgs {
     /// Remove only this version.
     #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
     pub(crate) version: Option<Version>,
+    /// Remove a name only if its newest version has this digest: all 64 digits of `show -o json`.
+    #[arg(long, value_name = "DIGEST", conflicts_with_all = ["version", "dry_run"])]
+    pub(crate) if_digest: Option<Digest>,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub(crate) yes: bool,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_client::connection::Client;
 use cairn_client::protocol::api::{Code, SegmentDetail, VersionDetail};
+use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{CopyState, Version};
@@ -19,7 +20,7 @@ use cairn_client::views;
 const NAMED_MAX: usize = 10;
 
 pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Result<u8, Report> {
-    let RmArgs { names, version, yes, dry_run } = args;
+    let RmArgs { names, version, if_digest, yes, dry_run } = args;
     let (is_set, names) = (names.is_set(), names.resolve(client).await?);
     if is_set && !yes && !dry_run {
         let what =
@@ -33,13 +34,17 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
         )
         .await?;
     }
-    for_each(names, output, async |name| remove(client, name, version, yes || is_set, dry_run, output).await).await
+    for_each(names, output, async |name| {
+        remove(client, name, version, if_digest, yes || is_set, dry_run, output).await
+    })
+    .await
 }
 
 async fn remove(
     client: &Client,
     name: Name,
     version: Option<Version>,
+    if_digest: Option<Digest>,
     yes: bool,
     dry_run: bool,
     output: &Output,
@@ -58,7 +63,9 @@ async fn remove(
         let preface = warning.take().map(|warning| format!("{warning}\n")).unwrap_or_default();
         confirm(format!("{preface}{question}"), format!("{name} was not removed")).await?;
     }
-    if !dry_run {
+    if let Some(digest) = if_digest {
+        client.remove_if_newest(client.new_request(), &name, digest).await?;
+    } else if !dry_run {
         client.remove(client.new_request(), &name, version).await?;
     }
     if let Some(warning) = warning {
@@ -116,7 +123,6 @@ fn places(detail: &VersionDetail) -> impl Iterator<Item = Location<'_>> {
 #[cfg(test)]
 mod tests {
     use cairn_client::protocol::api::{ObjectDetail, Replica};
-    use cairn_store::digest::Digest;
     use cairn_store::time::WallTime;
 
     use super::*;
