@@ -46,7 +46,7 @@ pub use source::Source;
 pub use stamp::Inode;
 pub use survey::Survey;
 pub use times::probe_file_system;
-pub use tracker::{Bypass, Change, Changing, Frozen, Listing, Tracker, Watch};
+pub use tracker::{Bypass, Change, Changing, Frozen, Listing, Tracker, Watch, noticed_names};
 pub use version::{CutFiles, Versions};
 
 /// Writes a directory that nobody changes as an image, for tests of its readers.

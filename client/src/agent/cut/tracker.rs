@@ -37,7 +37,7 @@ use trace::Trace;
 pub use changes::Change;
 pub(super) use listing::Revision;
 pub use listing::{Bypass, Listing};
-pub use watch::Watch;
+pub use watch::{Watch, noticed_names};
 
 /// Number of bytes that the program may change during one save before its writes are slowed.
 const BACKLOG_BYTES_MAX: u64 = 256 << 20;

@@ -132,20 +132,9 @@ fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
     bytes.get(offset..)?.first_chunk().copied()
 }
 
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn any_event_of_another_process_gives_a_name_or_counts_as_dropped(
-            rest in prop::collection::vec(prop_oneof![4 => Just(0u8), 1 => 0..32u8], 0..96),
-        ) {
-            let event = [&(rest.len() as u32 + 4).to_ne_bytes()[..], &rest].concat();
-            let mut notices = Notices::default();
-            prop_assert_eq!(notices.add(&event, u32::MAX).is_some(), notices.names.len() == 1);
-        }
-    }
+/// Returns the names in fanotify `events`, or `None` if they count as dropped. For the fuzzer.
+#[doc(hidden)]
+pub fn noticed_names(events: &[u8]) -> Option<Vec<OsString>> {
+    let mut notices = Notices::default();
+    notices.add(events, u32::MAX).map(|()| notices.names.into_keys().collect())
 }
