@@ -2,6 +2,7 @@
 
 use cairn_client::agent::status_file::overdue_after;
 use cairn_client::protocol::api::apps::{App, AppState, Warning, WarningKind};
+use cairn_store::level::Level;
 
 use super::Case;
 use crate::core::applications::Gaps;
@@ -28,7 +29,8 @@ fn bypass(case: &Case<'_>, app: &App) -> Option<Warning> {
     Some(Warning { kind: WarningKind::Bypass, message, fails_health: true })
 }
 
-/// Fails health only once the first save is overdue, which it never is for an agent that saves on request.
+/// Fails health only once the first save is overdue, which it never is for an agent that saves on request. A rolling
+/// upgrade waits for health, so the upgrade must be finished too.
 fn no_version(case: &Case<'_>, app: &App, gaps: Gaps) -> Option<Warning> {
     let has_run = app.state == AppState::Running || gaps.version.is_some();
     let agent = case.owning_agent().filter(|_| has_run && app.head.is_none())?;
@@ -42,7 +44,8 @@ fn no_version(case: &Case<'_>, app: &App, gaps: Gaps) -> Option<Warning> {
     Some(Warning {
         kind: WarningKind::NoVersion,
         message: format!("{} has no version: {why}", case.name),
-        fails_health: agent.status.every.is_some_and(|every| lasted > Some(overdue_after(every))),
+        fails_health: case.judge.state.level > Level::THIRD
+            && agent.status.every.is_some_and(|every| lasted > Some(overdue_after(every))),
     })
 }
 

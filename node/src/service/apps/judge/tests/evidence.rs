@@ -6,6 +6,7 @@ use cairn_client::protocol::api::apps::WarningKind::{
 };
 use cairn_store::archive::{Object, Reach};
 use cairn_store::id::{ClusterId, CopyId, TierId};
+use cairn_store::level::Level;
 
 use super::*;
 
@@ -127,6 +128,9 @@ fn ages_are_unknown_once_a_status_omits_an_earlier_save() {
 fn missing_version_fails_health_only_once_the_first_save_is_overdue() {
     let mut scene = Scene::new();
     scene.segment().versions.clear();
+    scene.state.level = Level::THIRD;
+    scene.check_warnings(31, &[NoVersion], 0);
+    scene.state.level = Level::NEWEST;
     scene.check_warnings(30, &[NoVersion], 0);
     scene.check_warnings(31, &[NoVersion], 1);
     let overdue = scene.after(31);
