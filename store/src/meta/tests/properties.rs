@@ -171,7 +171,7 @@ proptest! {
     fn late_retry_gets_its_original_outcome_or_a_rejection(log in logs()) {
         let mut state = State::default();
         let mut registered: BTreeMap<(RequestId, SegmentId), Reply> = BTreeMap::new();
-        let mut committed: BTreeMap<(RequestId, SegmentId, Version), Reply> = BTreeMap::new();
+        let mut committed: BTreeMap<(RequestId, SegmentId), (Version, Reply)> = BTreeMap::new();
         for (at, entry) in log.0 {
             let reply = state.apply(at, &entry);
             let first = match (&entry.command, &reply) {
@@ -179,7 +179,13 @@ proptest! {
                     registered.entry((request.id, *segment)).or_insert(reply.clone())
                 }
                 (Command::Commit { request, commit } | Command::Save { request, commit, .. }, Ok(_)) => {
-                    committed.entry((request.id, commit.segment, commit.after)).or_insert(reply.clone())
+                    let this = (commit.after, reply.clone());
+                    let known = committed.entry((request.id, commit.segment)).or_insert(this.clone());
+                    // Another commit can use the id again, once the first version and its reply are forgotten.
+                    if known.0 != this.0 && known.1 != this.1 {
+                        *known = this;
+                    }
+                    &mut known.1
                 }
                 _ => continue,
             };
