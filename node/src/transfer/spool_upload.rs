@@ -6,6 +6,7 @@
 use std::io;
 use std::time::Duration;
 
+use cairn_client::protocol::api::agent::NO_OWN_ROOM;
 use cairn_client::protocol::api::{Code, Error};
 use cairn_client::protocol::limits::check_size;
 use cairn_client::protocol::wire::WireError;
@@ -166,7 +167,7 @@ impl Receiving<'_> {
     fn cannot_write(&self, error: &io::Error) -> Error {
         let node = &self.transfers.cluster.profile.name;
         if error.kind() == io::ErrorKind::StorageFull {
-            let message = format!("durability not reached: node {node} has no space for {} bytes", self.size);
+            let message = format!("durability not reached: node {node} {NO_OWN_ROOM} {} bytes", self.size);
             return Error::new(Code::Durability, message).hint("free space, or remove segments with `cairn rm`");
         }
         let message = format!("node {node} cannot write to its spool: {error}");

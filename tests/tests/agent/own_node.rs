@@ -4,6 +4,7 @@ use std::fs;
 
 use cairn_tests::agent::{Agent, COUNTER};
 use cairn_tests::lines::{cairn, start};
+use cairn_tests::mounts::Mount;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, prepared};
 
@@ -55,4 +56,14 @@ fn state_that_outgrows_its_node_moves_to_the_standby() {
     first.until("started");
     let second = start(&cluster, "n2", "app", &[], r#"echo "finds $(wc -c < "$CAIRN_STATE")"; exec sleep 600"#);
     assert_eq!(second.until_output("finds "), "2000000");
+}
+
+#[test]
+fn nothing_is_lost_with_a_node_whose_spool_has_become_read_only() {
+    let cluster = Cluster::start(3, 0);
+    let (first, second) = owner_and_standby(&cluster, &[]);
+    let spool = cluster.node("n1").dir.join("spool");
+    let Some(_read_only) = Mount::read_only(&spool, &spool) else { return };
+    cluster.kill("n1");
+    assert_continues(&first, &second);
 }

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 /// Label of the saves of `--sync`. Its value is the epoch, in which only the agent may save new content (R23).
 pub const SYNCED_IN: &str = "synced-in";
 
-/// The words by which an agent recognises that its own node is full.
-pub const NO_OWN_ROOM: &str = "this node has no space for its own copy";
+/// The words by which an agent recognises that the node which it saves through is full.
+pub const NO_OWN_ROOM: &str = "has no space for";
 
 /// Returns whether these labels come from an agent that runs with `--sync` in this epoch.
 pub fn is_synced_in(labels: &Labels, epoch: Epoch) -> bool {

@@ -19,7 +19,7 @@ pub(super) const FREE_SPACE: &str =
 
 /// Returns the error for a node without space for the owner's copy, which is always required.
 pub(super) fn no_room() -> Error {
-    let message = format!("durability not reached: {NO_OWN_ROOM}; nothing was committed");
+    let message = format!("durability not reached: this node {NO_OWN_ROOM} its own copy; nothing was committed");
     Error::new(Code::Durability, message).hint(FREE_SPACE)
 }
 

@@ -307,6 +307,8 @@ impl StateReader {
         let options = SaveOptions { parent, ..options };
         let saved = match content {
             Content::Spooled(file) => {
+                let upload = options.upload || self.setup.spool.needs_upload(file.path());
+                let options = SaveOptions { upload, ..options };
                 client.save_version(options.map_source(|()| Source::Spooled(file.private()))).await
             }
             Content::Memory(bytes) => {

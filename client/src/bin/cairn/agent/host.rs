@@ -295,7 +295,7 @@ impl<W: Workload> Processes for LinuxHost<'_, W> {
         let mut variables = self.hooks.variables().to_vec();
         variables.push(("CAIRN_EPOCH", epoch.to_string().into()));
         variables.push(("CAIRN_VERSION", version.unwrap_or_default().to_string().into()));
-        let lock = guard_lock(self.staging.get(), &self.name);
+        let lock = guard_lock(self.staging.for_lock(), &self.name);
         let started = self.workload.start(Launch { variables, lock, terms, pauser: self.reader.pauser() });
         let failed = |error| Error::new(Code::Internal, format!("cannot start the guard: {}", Cause(&error)));
         Ok(started.await.map_err(failed)?)

@@ -10,13 +10,12 @@ use cairn_client::agent::machine::{Capture, Cut};
 use cairn_client::connection::backoff::Backoff;
 use cairn_client::protocol::fault::{Cause, Fault, FileFault};
 use cairn_client::requests::spool::Spool;
-use rustix::fs::statvfs;
 use rustix::io::Errno;
 
 use crate::agent::damage::Damage;
 use crate::agent::process::messages::PauseEnd;
 use crate::agent::process::pauser::{PausedTime, Pauser};
-use crate::agent::staging::StagingArea;
+use crate::agent::staging::{StagingArea, free_bytes};
 use crate::agent::state::StatePath;
 
 /// Reading ahead is repeated while it copies more than this many bytes, for at most this many rounds.
@@ -117,10 +116,9 @@ impl Cutter {
             source.check_entries()?;
         }
         let spool = setup.spool.get();
-        if self
-            .no_room
-            .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(spool) < free + NO_ROOM_GAIN_BYTES)
-        {
+        if self.no_room.is_some_and(|(at, free)| {
+            at.elapsed() < NO_ROOM_WAIT && free_bytes(spool.dir()) < free + NO_ROOM_GAIN_BYTES
+        }) {
             return Err(request.explain(Dropped::Store(Errno::NOSPC.into())));
         }
         let mut mirror = match self.mirror.take().filter(|mirror| *mirror.source() == source) {
@@ -145,7 +143,7 @@ impl Cutter {
         self.last = result.is_ok().then(|| mirror.fingerprint());
         // A full spool needs the mirror's space for a plain copy.
         self.mirror = Some(mirror).filter(|_| !matches!(result, Err(CutFailure::Scan(Dropped::Store(_)))));
-        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(spool)));
+        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(spool.dir())));
         match result {
             Ok(()) => Ok(survey),
             Err(_) if is_cancelled() => Err(Uncut::Interrupted),
@@ -261,8 +259,4 @@ impl CutRequest<'_> {
 /// Creates a mirror in a private file without a name in the spool. It vanishes with this process.
 fn new_mirror(spool: &Spool, source: Source) -> io::Result<Mirror> {
     Mirror::new(source, tempfile::tempfile_in(spool.dir())?)
-}
-
-fn free_bytes(spool: &Spool) -> u64 {
-    statvfs(spool.dir()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
