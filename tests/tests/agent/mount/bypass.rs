@@ -1,11 +1,13 @@
 //! Processes that reach the files below the mount.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use cairn_tests::Run;
+use cairn_tests::skip::skipped;
 use cairn_tests::wait::until;
 
 use super::{Machine, SYNC, until_logged};
@@ -48,6 +50,28 @@ fn changes_below_are_in_the_version_of_the_next_fsync_and_fail_health() {
     until_logged(&agent, "below the mount");
     until("health fails", || (health().code != 0).then_some(()));
     machine.stop(agent);
+}
+
+#[test]
+fn each_store_into_a_map_below_is_in_the_version_of_the_next_fsync() {
+    let Some((cluster, machine)) = Machine::apart(3) else { return };
+    let below = Below::open(&machine);
+    let agent = machine.start(&cluster, SYNC);
+    machine.execute(&agent, "yes | head -c 20000 > data; sync data; exec 3>> data; sleep 600 &");
+    let path = format!("/proc/{}/fd/{}/data", std::process::id(), below.0.as_raw_fd());
+    let script = "import mmap, os, sys
+pages = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)
+for line in sys.stdin.buffer: pages[:len(line)] = line";
+    let Ok(mut writer) = Command::new("python3").args(["-c", script, &path]).stdin(Stdio::piped()).spawn() else {
+        return skipped("python3 is not installed");
+    };
+    for word in ["first", "second", "third"] {
+        writeln!(writer.stdin.as_ref().unwrap(), "{word}").unwrap();
+        until("the word is stored", || fs::read_to_string(&path).unwrap().starts_with(word).then_some(()));
+        machine.execute(&agent, "echo own >> data; sync data");
+        assert!(machine.saved(&cluster, "data").starts_with(word), "{word}");
+    }
+    assert!(writer.wait().unwrap().success());
 }
 
 #[test]

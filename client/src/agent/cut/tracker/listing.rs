@@ -146,7 +146,7 @@ impl Listing {
         stale.iter().for_each(|path| self.forget(path));
         let read = stale.iter().try_for_each(|path| self.look_up(path)).and_then(|()| self.read_recorded());
         self.report_created(&notices);
-        self.check_traces(traced);
+        self.check_traces(traced, &notices);
         self.outside.is_before_mount = false;
         if read.is_err() {
             self.stale.insert(PathBuf::new());

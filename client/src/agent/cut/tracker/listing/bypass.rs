@@ -42,7 +42,9 @@ pub(super) struct Outside {
     pub(super) is_before_mount: bool,
     /// The files that were reported since the last audit. Their writer may still have them open.
     suspected: HashSet<Inode>,
-    /// The files on which a lease has shown another writer. It may have mapped them, so each cut reads them.
+    /// The files with unexplained times. Unless the next events of the watch explain them, they are mapped.
+    silent: HashSet<Inode>,
+    /// The files that another writer still has open. It may have mapped them, so each cut reads them.
     held: HashSet<Inode>,
     found: Option<Bypass>,
     /// The first path of the next audit.
@@ -116,6 +118,7 @@ impl Listing {
 
     /// Makes the entries stale that other processes may have changed. Returns whether `notices` concern any.
     pub(super) fn mark_noticed(&mut self, notices: &Notices) -> bool {
+        self.hold_mapped(notices);
         let noticed = self.noticed(notices);
         for (path, inode, evidence) in &noticed {
             if *evidence == Evidence::Certain
@@ -134,6 +137,25 @@ impl Listing {
         }
         self.stale.extend(notices.needs_scan.then(PathBuf::new));
         !noticed.is_empty() || notices.needs_scan || notices.has_overflowed
+    }
+
+    /// Holds the files that have changed without an event. Only the first store into a mapped page sets the times, but
+    /// the watch reports the end of the map.
+    fn hold_mapped(&mut self, notices: &Notices) {
+        for inode in std::mem::take(&mut self.outside.silent) {
+            if self.is_unnoticed(inode, notices) {
+                self.outside.held.insert(inode);
+            }
+        }
+    }
+
+    /// Returns whether a file is watched under all its names, and `notices` have no event of it.
+    fn is_unnoticed(&self, inode: Inode, notices: &Notices) -> bool {
+        let is_watched = self.outside.watch.is_some() && self.outside.failure.is_none() && !notices.has_overflowed;
+        let node = self.nodes.get(&inode).filter(|node| is_watched && !node.has_unlisted_names());
+        node.is_some_and(|node| {
+            node.paths.iter().filter_map(|path| path.file_name()).all(|name| !notices.names.contains_key(name))
+        })
     }
 
     /// Reports the entries that other processes have created, once a scan has listed them.
@@ -167,12 +189,17 @@ impl Listing {
     }
 
     /// Counts all bytes of those files as changed, unless the mount's writes explain their stamps after the update.
-    pub(super) fn check_traces(&mut self, traced: Vec<(Inode, Trace, Option<FileStamp>)>) {
+    pub(super) fn check_traces(&mut self, traced: Vec<(Inode, Trace, Option<FileStamp>)>, notices: &Notices) {
         for (inode, trace, before) in traced {
             let Some(node) = self.nodes.get(&inode).filter(|node| node.is_file()) else { continue };
             match (before.zip(self.current_stamp(inode)), node.paths.first()) {
                 (Some((before, after)), _) if trace.explains(&before, &after) => continue,
-                (Some(_), Some(path)) => self.outside.report(path, inode),
+                (Some(_), Some(path)) => {
+                    self.outside.report(path, inode);
+                    if self.is_unnoticed(inode, notices) {
+                        self.outside.silent.insert(inode);
+                    }
+                }
                 _ => {}
             }
             self.revision.bytes.entry(inode).or_default().insert(WHOLE);
@@ -206,6 +233,7 @@ impl Listing {
             // The times of a directory also change with its excluded entries.
             if self.nodes.get(&inode).is_some_and(|node| node.is_file()) {
                 self.outside.report(path, inode);
+                self.outside.silent.insert(inode);
             }
         }
     }
