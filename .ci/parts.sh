@@ -28,7 +28,11 @@ seconds() {
 }
 fresh_seed() { echo $(($(od -An -N4 -tu4 /dev/urandom))); }
 # `build PROGRAM…` uses the features of `cargo test --workspace`, so that nothing is built twice.
-build() { cargo build --quiet --locked --workspace --profile test --features cairn-sim/crash-points "${@/#/--bin=}"; }
+build() { build_in test "$@"; }
+build_in() {
+    local names=("${@:2}")
+    cargo build --quiet --locked --workspace --profile "$1" --features cairn-sim/crash-points "${names[@]/#/--bin=}"
+}
 simulate() {
     build cairn-sim
     "$programs/cairn-sim" run --seeds "$1"
@@ -171,7 +175,7 @@ part torch '[ARGUMENT…] the newest and the oldest PyTorch, and a training job 
 part_torch() {
     want torchrun pytorch-cpu
     command -v torchrun > /dev/null || return 77
-    cargo build --quiet --release --locked --bins
+    build_in release cairn cairnd
     local programs=$CARGO_TARGET_DIR/release tools=$CARGO_TARGET_DIR/torch
     "$(dirname "$(command -v torchrun)")/python" -m venv --system-site-packages "$tools"
     "$tools/bin/pip" install --quiet pytest transformers accelerate lightning pandas pyarrow
