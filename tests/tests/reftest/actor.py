@@ -6,6 +6,7 @@ import json
 import mmap
 import os
 import random
+import select
 import signal
 import socket
 import struct
@@ -203,8 +204,12 @@ def execute(request):
 
 
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+# Python runs no handler for a signal that arrives just before a blocking read, so each wait includes this pipe.
+signalled, wakeup = os.pipe2(os.O_NONBLOCK)
+signal.set_wakeup_fd(wakeup)
 os.umask(0o022)
 with socket.socket(socket.AF_UNIX) as test:
     test.connect(sys.argv[1])
     for line in test.makefile(encoding="utf-8"):
         test.sendall(json.dumps(execute(json.loads(line))).encode() + b"\n")
+        select.select([test, signalled], [], [])
