@@ -127,8 +127,14 @@ class Operations:
         with opened(source, os.O_RDONLY) as old, opened(target) as new:
             length = 0 if os.path.sameopenfile(old, new) else data["length"]
             done = 0
-            while count := os.copy_file_range(old, new, length - done, done, data["at"] + done):
-                done += count
+            try:
+                while count := os.copy_file_range(old, new, length - done, done, data["at"] + done):
+                    done += count
+            except OSError as error:
+                # overlayfs refuses a copy between two file systems, which succeeds through the agent's mount.
+                if error.errno != errno.EXDEV:
+                    raise
+                return os.pwrite(new, os.pread(old, length, 0), data["at"])
             return done
 
     def exchange(one, other):
