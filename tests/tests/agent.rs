@@ -1,6 +1,7 @@
 //! The failover agent, `cairn run`.
 
 mod apps;
+mod attributes;
 mod bad_agents;
 mod failover;
 mod hooks;

@@ -19,7 +19,9 @@ use super::agent::{Agent, Refusals};
 use crate::agent::cut::Fingerprint;
 use crate::agent::host::{Hook, Host, StagedState};
 use crate::agent::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
+use crate::connection::is_unknown_request;
 use crate::protocol::api::agent::{NO_OWN_ROOM, SYNCED_IN, is_synced_in};
+use crate::protocol::api::file::{Recorded, ShowAttributes};
 use crate::protocol::api::{Code, Error, SegmentDetail};
 use crate::protocol::fault::{Fault, FileFault};
 use crate::requests::save::{SaveOptions, SaveOutcome};
@@ -196,7 +198,7 @@ impl<'a, H: Host> Saver<'a, H> {
             let is_new = needs_version || cut.zip(newest.cut).is_some_and(|(cut, last)| cut != last);
             // A database that recovers syncs thousands of unchanged files. Those fsyncs need no request.
             let is_fsync = save.live && save.origin == Origin::Synced;
-            if !is_new && is_version(&staged, newest).await && (is_fsync || !newest.is_behind(agent).await?) {
+            if !is_new && is_version(agent, &staged, newest).await && (is_fsync || !newest.is_behind(agent).await?) {
                 newest.cut = cut;
                 return Ok(newest.unchanged());
             }
@@ -351,12 +353,30 @@ impl Newest {
 }
 
 /// Returns whether `staged` is identical to the newest version, so that no save is needed.
-async fn is_version(staged: &impl StagedState, newest: &Newest) -> bool {
+async fn is_version<H: Host>(agent: &Agent<'_, H>, staged: &impl StagedState, newest: &Newest) -> bool {
     if newest.attributes.is_some() && newest.attributes.as_ref() != staged.attributes() {
         return false;
     }
     let digest = newest.digest.filter(|_| newest.size.is_none_or(|size| size == staged.size()));
-    digest.is_some() && staged.digest().await == digest
+    if digest.is_none() || staged.digest().await != digest {
+        return false;
+    }
+    match staged.attributes().filter(|_| newest.attributes.is_none()).zip(newest.version.zip(digest)) {
+        Some((attributes, (version, digest))) => has_attributes(agent, version, digest, attributes).await,
+        None => true,
+    }
+}
+
+/// Returns whether a version is known to have these attributes, or none. A single file's digest does not cover them.
+async fn has_attributes<H: Host>(agent: &Agent<'_, H>, version: Version, digest: Digest, own: &Attributes) -> bool {
+    let (client, name) = (agent.committer(), agent.name().clone());
+    let request = ShowAttributes { name, version, digest, epoch: None, stale: false, wait: client.wait() };
+    match client.send(&request).await {
+        Ok(Recorded::Attributes(saved)) => saved == *own,
+        Ok(Recorded::Nothing) => true,
+        Ok(Recorded::Removed) => false,
+        Err(error) => is_unknown_request(&error),
+    }
 }
 
 async fn show<H: Host>(agent: &Agent<'_, H>) -> Result<SegmentDetail, Unsaved> {
