@@ -126,6 +126,12 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
         return Ok(Event::Received { version, digest: None, print: None });
     }
     let seen = seen(agent, &known, BTreeSet::new());
+    // A file with the version's digest may still have another mode. The first save then compares the two.
+    let proven = |print: Print| {
+        let is_untouched = agent.delivered.get() == Some(print.content)
+            || agent.mark().is_some_and(|mark| mark.is_saved(print, &seen));
+        Print { sure: print.sure && (known.kind == Kind::Tree || is_untouched), ..print }
+    };
     let mut applied = known.applied;
     if known.head.is_some() {
         let (here, print) = classify(agent, Some(&known), Some(&seen)).await;
@@ -145,7 +151,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
             agent.check_delivered(print).await;
             make_way(agent, here, &known)?;
         } else if known.received.is_some() {
-            return Ok(Event::Received { version: known.head, digest: known.digest, print });
+            return Ok(Event::Received { version: known.head, digest: known.digest, print: print.map(proven) });
         }
     }
     standby.bring_with(|options| agent.host.load(&agent.client, options)).await?;
@@ -155,13 +161,17 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
     let print = agent.host.print().await;
     if let Some(version) = now.applied {
         agent.set_digest(print, now.digest);
-        agent.delivered.set(print.map(|print| print.content));
         if now.applied != applied {
+            agent.delivered.set(print.map(|print| print.content));
             let message = format!("version {version} is at {}", agent.config.settings.state.display());
             agent.say(Topic::Applied, Some(now.epoch), now.applied, message);
         }
     }
-    Ok(Event::Received { version: now.applied, digest: now.digest.filter(|_| now.applied.is_some()), print })
+    Ok(Event::Received {
+        version: now.applied,
+        digest: now.digest.filter(|_| now.applied.is_some()),
+        print: print.map(proven),
+    })
 }
 
 /// Prepares the path for the newest version: moves the local state aside, unless it is a copy of a version.
