@@ -166,6 +166,18 @@ impl AgentStatus {
         }
     }
 
+    /// Creates the status of files that a former agent has moved aside. It is always stale, so that no release takes it
+    /// for a standby.
+    pub fn of_files(name: Name, moved_aside: &Path) -> Self {
+        let evidence = Evidence { moved_aside: Some(moved_aside.display().to_string()), ..Evidence::default() };
+        Self { activity: Some(Activity::default()), evidence, ..Self::new(name, None) }
+    }
+
+    /// Returns whether the status is not [only about files](Self::of_files).
+    pub fn has_agent(&self) -> bool {
+        self.activity != Some(Activity::default()) || self.evidence.moved_aside.is_none()
+    }
+
     /// Returns how long a change has been unsaved, or zero if every change is saved.
     pub fn unsaved_for(&self, now: WallTime) -> Duration {
         Duration::from_millis(self.unsaved_since.map_or(0, |since| now.0.saturating_sub(since.0)))
@@ -300,6 +312,11 @@ impl StatusFile {
     /// # Errors
     /// The file cannot be created or locked. An agent can work without it.
     pub fn create(spool: &Path, name: &Name) -> io::Result<Self> {
+        Self::with_status(spool, &AgentStatus::new(name.clone(), None))
+    }
+
+    /// Works like [`StatusFile::create`], with this as the first status.
+    pub fn with_status(spool: &Path, first: &AgentStatus) -> io::Result<Self> {
         let id = Uuid::now_v7().simple();
         // The file is always locked and complete under its final name. The node removes an abandoned draft like the
         // file of a killed save.
@@ -309,7 +326,7 @@ impl StatusFile {
         // The node must be able to read the file with any umask, also if this user is not in the spool's group.
         status.file.set_permissions(Permissions::from_mode(0o644))?;
         flock(&status.file, FlockOperation::NonBlockingLockExclusive)?;
-        status.write(&AgentStatus::new(name.clone(), None))?;
+        status.write(first)?;
         let path = spool.join(format!("{PREFIX}{id}{SUFFIX}"));
         fs::rename(&status.path, &path)?;
         status.path = path;

@@ -27,6 +27,12 @@ struct StatusScan {
     failed_saves: BTreeMap<String, u64>,
 }
 
+impl StatusScan {
+    fn running(&self) -> impl Iterator<Item = &AgentStatus> {
+        self.statuses.iter().flat_map(BTreeMap::values).filter(|status| status.has_agent())
+    }
+}
+
 /// Aggregate figures of all agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
@@ -61,13 +67,13 @@ impl Agents {
 
     /// Returns whether an agent for `name` is running, as the owner or as a standby.
     pub fn runs(&self, name: &Name) -> bool {
-        self.lock().statuses.iter().flat_map(BTreeMap::values).any(|agent| agent.name == *name)
+        self.lock().running().any(|agent| agent.name == *name)
     }
 
     /// Returns the aggregate figures.
     pub fn totals(&self, now: WallTime) -> Totals {
         let seen = self.lock();
-        let agents = || seen.statuses.iter().flat_map(BTreeMap::values);
+        let agents = || seen.running();
         let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
         Totals {
             running: count(agents().count()),
@@ -124,6 +130,13 @@ mod tests {
         agents.replace(statuses(some.into_iter().chain([agent("f", Some(40), &[("unavailable", 2)])])));
         let totals = agents.totals(now);
         assert_eq!((totals.running, totals.overdue, totals.unsaved), (6, 6, Duration::from_secs(60)));
+    }
+
+    #[test]
+    fn files_that_were_moved_aside_are_reported_but_are_no_agent() {
+        let (agents, name) = (Agents::default(), "app".parse::<Name>().unwrap());
+        agents.replace(statuses([AgentStatus::of_files(name.clone(), "/a".as_ref())]));
+        assert_eq!((agents.to_json().len(), agents.runs(&name), agents.totals(WallTime(0)).running), (1, false, 0));
     }
 
     #[test]

@@ -64,18 +64,23 @@ pub(crate) struct MemberReport {
     pub(crate) release: String,
     pub(crate) free_bytes: Option<u64>,
     pub(crate) agents: Vec<AgentStatus>,
+    /// The path of each name's files that were moved aside. They matter also without a working agent.
+    pub(crate) moved_aside: BTreeMap<Name, String>,
 }
 
 impl MemberReport {
     /// Drops the agents whose status is invalid or stale, and those beyond [`AGENTS_MAX`].
     pub(crate) fn new(status: &MemberStatus, requested: Duration) -> Self {
-        let agents = status.agents.iter().take(AGENTS_MAX).filter_map(|json| AgentStatus::from_json(json));
+        let agents: Vec<_> =
+            status.agents.iter().take(AGENTS_MAX).filter_map(|json| AgentStatus::from_json(json)).collect();
+        let moved_aside = |agent: &AgentStatus| Some((agent.name.clone(), agent.evidence.moved_aside.clone()?));
         Self {
             requested,
             clock: status.clock,
             release: status.release.chars().filter(char::is_ascii_graphic).take(RELEASE_CHARS_MAX).collect(),
             free_bytes: status.free_bytes,
-            agents: agents.filter(|agent| !agent.is_stale(status.clock)).collect(),
+            moved_aside: agents.iter().filter_map(moved_aside).collect(),
+            agents: agents.into_iter().filter(|agent| !agent.is_stale(status.clock)).collect(),
         }
     }
 }

@@ -3,6 +3,8 @@
 # Counts the failed attempts of a host's kubelet to start a pod.
 failed_starts() { grep -E "Error syncing pod.*(CreatePodSandbox|StartContainer).*$2" "$state/log/host-$1-kubelet.log" | wc -l; }
 
+warns_of() { cairn apps | jq -r '.. | .warnings? // empty | .[].message' | grep "$namespace.$1"; }
+
 case_partitioned_host() {
     local app
     local -A uids
@@ -29,6 +31,9 @@ case_partitioned_host() {
     lab heal-node 2
     await_claim_event whole StateSetAside 'on host-2: .*data.replaced'
     expect "the files set aside" "$(cat "$state/host-2$HOST_DIR"/volumes/*"$namespace"_whole*/data.replaced/note)" saved
+    await "the status warns of them" warns_of 'whole.*data.replaced on host-2'
+    rm -r "$state/host-2$HOST_DIR"/volumes/*"$namespace"_whole*/data.replaced
+    await "the warning ends" not warns_of 'whole.*data.replaced on host-2'
     await_chart
 }
 

@@ -82,13 +82,17 @@ struct Case<'a> {
 impl Judge<'_> {
     /// Judges all applications. `before` is the previous assessment.
     pub(super) fn assess(&self, before: &Assessment) -> Assessment {
+        let records = &self.state.applications;
         let mut agents: BTreeMap<&Name, Vec<Agent<'_>>> = BTreeMap::new();
         for (node, report) in self.executors().filter_map(|node| Some((node, self.report_of(node)?))) {
             for status in &report.agents {
                 agents.entry(&status.name).or_default().push(Agent { node, clock: report.clock, status });
             }
+            let with_files = report.moved_aside.keys().filter_map(|name| self.state.by_name(name));
+            for segment in with_files.filter(|segment| records.contains_key(&segment.id)) {
+                agents.entry(&segment.name).or_default();
+            }
         }
-        let records = &self.state.applications;
         let active = records
             .iter()
             .filter(|(_, record)| !record.is_stopped || !record.agents.is_empty() || record.fell_back.is_some());

@@ -270,7 +270,7 @@ impl StatePath {
 
     /// Reads the marker. Returns `None` if it is missing or damaged.
     pub(crate) fn read_mark(&self) -> Option<Mark> {
-        serde_json::from_str(&read_text(&self.mark_path()).ok()?).ok()
+        read_mark_of(&self.path)
     }
 
     /// Returns the name that the state belongs to, if it is not `name`.
@@ -305,6 +305,11 @@ impl StatePath {
         })?;
         sync_folder_of(&path)
     }
+}
+
+/// Reads the marker of the state at `path`, without accessing that path.
+pub(super) fn read_mark_of(path: &Path) -> Option<Mark> {
+    serde_json::from_str(&read_text(&sibling(path, ".", MARK_SUFFIX)).ok()?).ok()
 }
 
 /// Makes a file or a directory tree durable.

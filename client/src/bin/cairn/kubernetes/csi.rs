@@ -14,7 +14,7 @@ use super::grpc::{Code, Server, Service, Status};
 use super::handle::Kubernetes;
 use super::parameters;
 use super::rollout::AwaitedBudgets;
-use super::volumes::{Volumes, orphans};
+use super::volumes::{Volumes, moved_aside, orphans};
 use crate::agent::volume::directory::Pod;
 use crate::agent::volume::spec::Spec;
 use crate::terminal::report::Report;
@@ -83,6 +83,7 @@ pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Ou
         never = registrar.serve(&plugin) => match never {},
         never = orphans::keep_moving(&plugin.volumes, &plugin.node), if may_evict => match never {},
         never = plugin.volumes.keep_pruning() => match never {},
+        never = moved_aside::keep_reporting(&plugin.volumes) => match never {},
     }
 }
 

@@ -4,11 +4,13 @@
 //!
 //! - `supervisor`: keeps one volume's agent running; `demand`: decides when that agent leaves;
 //! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard;
-//! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead.
+//! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead;
+//! - `moved_aside`: reports the unsaved files that volumes have left here.
 
 mod demand;
 mod evictions;
 mod first_use;
+pub(super) mod moved_aside;
 pub(super) mod orphans;
 mod supervisor;
 

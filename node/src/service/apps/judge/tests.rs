@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::core::census::tests::{member, segment};
+use crate::raft::rpc::MemberStatus;
 use crate::service::apps::reasons;
 
 const ID: SegmentId = SegmentId(Uuid::from_u128(1));
@@ -31,7 +32,13 @@ struct Scene {
 
 fn agent(stage: Stage) -> AgentStatus {
     let epoch = (stage != Stage::Standby).then_some(Epoch(1));
-    let activity = Activity { stage, epoch, started_at: Some(WallTime(CLOCK.0 - 2000)), ..Activity::default() };
+    let activity = Activity {
+        written_at: CLOCK,
+        stage,
+        epoch,
+        started_at: Some(WallTime(CLOCK.0 - 2000)),
+        ..Activity::default()
+    };
     AgentStatus { activity: Some(activity), ..AgentStatus::new("s1".parse().unwrap(), Some(Duration::from_secs(1))) }
 }
 
@@ -70,12 +77,10 @@ impl Scene {
 
     fn assess(&self, seconds: u64, before: &Assessment) -> Assessment {
         let now = Duration::from_secs(60 + seconds);
-        let report = |id| MemberReport {
-            requested: if self.silent == Some(id) { Duration::ZERO } else { now },
-            clock: CLOCK,
-            release: String::new(),
-            free_bytes: None,
-            agents: self.agents.get(&id).cloned().into_iter().collect(),
+        let report = |id| {
+            let agents = self.agents.get(&id).iter().map(|agent| agent.to_json().unwrap()).collect();
+            let status = MemberStatus { release: String::new(), free_bytes: None, clock: CLOCK, agents };
+            MemberReport::new(&status, if self.silent == Some(id) { Duration::ZERO } else { now })
         };
         let reports = [1, 2, 3].map(|id| (NodeId(id), Arc::new(report(id)))).into();
         let voters = self.state.members.keys().copied().collect();

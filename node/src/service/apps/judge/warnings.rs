@@ -50,8 +50,8 @@ fn no_version(case: &Case<'_>, app: &App, gaps: Gaps) -> Option<Warning> {
 }
 
 fn moved_aside(case: &Case<'_>) -> Option<Warning> {
-    let (node, path) =
-        case.agents.iter().find_map(|agent| Some((agent.node, agent.status.evidence.moved_aside.as_ref()?)))?;
+    let path_on = |node| case.judge.report_of(node)?.moved_aside.get(case.name);
+    let (node, path) = case.judge.executors().find_map(|node| Some((node, path_on(node)?)))?;
     let message = format!(
         "files of {} that may have unsaved changes were moved aside to {path} on {}; inspect them, then remove them",
         case.name,

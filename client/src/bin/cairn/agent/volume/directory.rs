@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use cairn_client::files::replaced;
 use cairn_client::protocol::lease::Moment;
 use cairn_store::name::Name;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ use tempfile::NamedTempFile;
 
 use super::spec::Spec;
 use crate::agent::lock::Lock;
+use crate::agent::state::read_mark_of;
 
 const SPEC: &str = "spec.json";
 const DATA: &str = "data";
@@ -123,6 +125,12 @@ impl VolumeDir {
         let entries = fs::read_dir(&self.0)?.collect::<io::Result<Vec<_>>>()?;
         let has_data = entries.iter().any(|entry| entry.file_name().as_bytes().starts_with(DATA.as_bytes()));
         Ok(!has_data && !self.is_staged() && self.pods()?.is_empty())
+    }
+
+    /// Returns the volume's name and the path of its files that were moved aside, if there are any.
+    pub(crate) fn moved_aside(&self) -> Option<(Name, PathBuf)> {
+        let path = replaced::copies(&self.data()).pop()?;
+        Some((read_mark_of(&self.data())?.name, path))
     }
 
     pub(crate) fn pods(&self) -> io::Result<Vec<Pod>> {

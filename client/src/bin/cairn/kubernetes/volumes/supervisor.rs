@@ -39,7 +39,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The values that all supervisors share.
 pub(super) struct Shared {
-    endpoints: Vec<String>,
+    pub(super) endpoints: Vec<String>,
     fencing: bool,
     pub(super) kube: Kubernetes,
     /// The volumes that have a supervisor. Volumes are staged, unstaged and pruned under this lock.

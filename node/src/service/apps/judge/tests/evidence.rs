@@ -156,6 +156,16 @@ fn of_the_agents_findings_only_a_bypass_at_the_owner_fails_health() {
 }
 
 #[test]
+fn files_that_were_moved_aside_get_a_warning_without_an_agent() {
+    let mut scene = Scene::without_owner();
+    scene.record().is_stopped = true;
+    scene.record().agents.clear();
+    scene.agents.insert(2, AgentStatus::of_files("s1".parse().unwrap(), "/a".as_ref()));
+    scene.check_warnings(0, &[MovedAside], 0);
+    assert_eq!(scene.check(600, Stopped, &[]).standbys.len(), 0);
+}
+
+#[test]
 fn standby_gets_a_warning_if_the_quorum_depends_on_one_machine() {
     let causes: [fn(&mut Scene); 3] = [
         |scene| drop(scene.state.members.remove(&NodeId(3))),
