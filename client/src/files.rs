@@ -14,8 +14,9 @@
 //! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete;
 //! - `sibling`: the names of such markers and copies.
 //!
-//! `blocking` runs such work on a thread that does not outlive its caller.
+//! `blocking` runs such work on a thread that does not outlive its caller, and [`abandonable`] on one that may.
 
+pub mod abandonable;
 pub(crate) mod atomic_file;
 pub(crate) mod blocking;
 pub mod fcntl;

@@ -12,6 +12,7 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cairn_store::disk::{SPOOL_MARK, Ticket};
 use cairn_store::id::Incarnation;
@@ -21,6 +22,7 @@ use uuid::Uuid;
 
 use crate::connection::Client;
 use crate::connection::retry::{Attempt, AttemptEnd, Retry};
+use crate::files::abandonable::run_within;
 use crate::files::source::{Report, SourceFile};
 use crate::protocol::api::{Code, Error, Hello, Outcome};
 use crate::protocol::fault::{Fault, FileFault};
@@ -29,6 +31,8 @@ pub(crate) use place::is_local_endpoint;
 
 /// Maximum number of bytes read from the marker file.
 const MARK_BYTES_MAX: u64 = 256;
+/// Longest wait for the removal of a file. An agent must outlast a spool that hangs.
+const REMOVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The spool of a node on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,7 +176,7 @@ impl Spool {
             home,
             handed_over: false,
             is_private: false,
-            _used: used,
+            used,
         }
     }
 
@@ -343,7 +347,7 @@ pub struct Spooled {
     /// Whether no application has the file, or can get it back.
     pub(crate) is_private: bool,
     /// Holds the lock that keeps the node from removing the file.
-    _used: Option<File>,
+    used: Option<File>,
 }
 
 impl Spooled {
@@ -408,7 +412,14 @@ impl Spooled {
         if path.as_os_str().is_empty() {
             return Ok(());
         }
-        match fs::remove_file(&path) {
+        // The last close can hang too.
+        let (shared, used) = (path.clone(), self.used.take());
+        let removed = match run_within(REMOVAL_MAX, || fs::remove_file(shared).inspect(|()| drop(used))) {
+            Ok(removed) => removed,
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(()),
+            Err(_) => fs::remove_file(&path),
+        };
+        match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileFault::new("remove", &path, &error)),
             _ => Ok(()),
         }

@@ -1,12 +1,14 @@
 //! The entries that make up a state: a directory, or a single file with the side files of SQLite.
 
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cairn_store::segment::{Kind, SIZE_MAX};
 
 use crate::files::folder_of;
 use crate::files::sqlite::sidecars;
+use crate::files::tree::extent::SPACE_BYTES;
 use crate::files::tree::walk::{followed, walk_names};
 use crate::files::tree::{Found, Selection, Unread, size_above, walk_selected};
 use crate::protocol::fault::{Fault, FileFault};
@@ -34,6 +36,15 @@ impl Source {
             Kind::File => self.path.symlink_metadata().ok().map(|file| file.len()),
         };
         Ok(check_size(self.path.display(), size.unwrap_or(0))?)
+    }
+
+    /// Returns the bytes of data in the state if they exceed `limit`. Holes do not count.
+    pub fn data_above(&self, limit: u64) -> Option<u64> {
+        if self.kind == Kind::Tree {
+            return size_above(&self.path, &self.selection, limit);
+        }
+        let files = self.files().into_iter().filter_map(|path| path.symlink_metadata().ok());
+        Some(files.map(|file| file.len().min(file.blocks() * SPACE_BYTES)).sum()).filter(|bytes| *bytes > limit)
     }
 
     /// Checks that the state has neither too many levels nor too many followed links. Reads no file.

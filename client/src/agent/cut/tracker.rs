@@ -19,7 +19,7 @@ mod watch;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use cairn_store::patch::Patch;
@@ -29,6 +29,7 @@ use super::mirror::Limit;
 use super::output::check_needed;
 use super::stamp::{FileStamp, Inode};
 use super::version::Versions;
+use crate::files::abandonable::run_while;
 use crate::protocol::fault::Fault;
 use changes::Changes;
 use copying::Copying;
@@ -51,7 +52,7 @@ pub struct Tracker {
     gate: RwLock<()>,
     backlog: Mutex<Backlog>,
     save_ended: Condvar,
-    copying: Mutex<Option<Copying>>,
+    copying: Arc<Mutex<Option<Copying>>>,
 }
 
 #[derive(Debug, Default)]
@@ -145,16 +146,10 @@ impl Tracker {
 
     /// Completes the file of [`Frozen::begin_copy`], while the program runs.
     pub fn finish_copy(&self, must_stop: &Limit<'_>) -> io::Result<()> {
-        let copy = || loop {
-            check_needed(must_stop)?;
-            let part = lock(&self.copying).as_mut().ok_or(io::ErrorKind::NotFound)?.read_next()?;
-            // The program's writes get the lock meanwhile.
-            let Some(part) = part else { return Ok(()) };
-            part.write()?;
-        };
-        let copied = copy();
+        let rest = lock(&self.copying).as_ref().ok_or(io::ErrorKind::NotFound)?.rest(Arc::clone(&self.copying));
+        let copied = run_while(|| check_needed(must_stop), rest);
         self.cancel_copy();
-        copied
+        copied?
     }
 
     /// Abandons that file.
@@ -212,7 +207,7 @@ impl Frozen<'_> {
         patch: Option<&Patch>,
         target: &File,
     ) -> io::Result<()> {
-        let copying = Copying::new(listing, versions.write_outline(patch, target)?, target)?;
+        let copying = Copying::new(listing, versions.outline(patch)?, target)?;
         *lock(&self.tracker.copying) = Some(copying);
         Ok(())
     }

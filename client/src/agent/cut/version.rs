@@ -63,6 +63,14 @@ pub(super) struct Piece {
     pub(super) at: u64,
 }
 
+/// The content of a spool file.
+pub(super) struct Outline {
+    pub(super) length: u64,
+    /// The header and the index, with their places.
+    pub(super) own: Vec<(Vec<u8>, u64)>,
+    pub(super) pieces: Vec<Piece>,
+}
+
 /// The version of the last cut, and its changes since the last one that was saved.
 #[derive(Debug)]
 pub struct Versions {
@@ -137,6 +145,11 @@ impl Versions {
         self.unsaved.extend(Some(size.min(self.size)..size.max(self.size)).filter(|end| !end.is_empty()));
     }
 
+    /// Returns the size of the version without its holes.
+    pub fn data_bytes(&self) -> u64 {
+        self.origins.iter().map(|(bytes, _)| bytes.end - bytes.start).sum()
+    }
+
     /// Returns the patch from the last saved version.
     pub fn patch(&self) -> Patch {
         let mut patch = PatchBuilder::new(self.size, EDITS_MAX);
@@ -174,16 +187,16 @@ impl Versions {
 
     /// Returns the content of the spool file of a patch, or else of the whole version.
     pub fn to_bytes(&self, files: &dyn CutFiles, patch: Option<&Patch>) -> io::Result<Vec<u8>> {
-        let (mut bytes, ranges) = self.outline(patch)?;
+        let (mut bytes, ranges) = self.header_and_ranges(patch)?;
         self.copy(files, ranges.into_iter(), &|| false, |part, _| bytes.write_all(part))?;
         Ok(bytes)
     }
 
-    /// Writes that spool file without the bytes of the state's files, and returns the places of those.
-    pub(super) fn write_outline(&self, patch: Option<&Patch>, target: &File) -> io::Result<Vec<Piece>> {
-        let (header, ranges) = self.outline(patch)?;
-        target.write_all_at(&header, 0)?;
+    /// Describes that spool file without reading the state's files.
+    pub(super) fn outline(&self, patch: Option<&Patch>) -> io::Result<Outline> {
+        let (header, ranges) = self.header_and_ranges(patch)?;
         let (mut pieces, mut length) = (Vec::new(), header.len() as u64);
+        let mut own = vec![(header, 0)];
         for range in ranges {
             for (part, Origin { file, shift }) in self.origins.overlapping(&range) {
                 let part = common(part, &range);
@@ -191,17 +204,16 @@ impl Versions {
                 let index = || self.layout.index().get(part.start as usize..part.end as usize).unwrap_or_default();
                 match *file {
                     Some(file) => pieces.push(Piece { file, bytes: shifted(&part, *shift), at }),
-                    None => target.write_all_at(index(), at)?,
+                    None => own.push((index().to_vec(), at)),
                 }
             }
             length += range.end - range.start;
         }
-        target.set_len(length)?;
-        Ok(pieces)
+        Ok(Outline { length, own, pieces })
     }
 
     /// Returns the start of a spool file, and the bytes of the version that follow it.
-    fn outline(&self, patch: Option<&Patch>) -> io::Result<(Vec<u8>, Vec<Range<u64>>)> {
+    fn header_and_ranges(&self, patch: Option<&Patch>) -> io::Result<(Vec<u8>, Vec<Range<u64>>)> {
         Ok(match patch {
             Some(patch) => (patch_file_header(patch)?, patch.data().collect()),
             None => (Vec::new(), std::iter::once(0..self.size).collect()),

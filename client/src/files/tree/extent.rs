@@ -12,7 +12,7 @@ use super::{BLOCK_BYTES, EXTENTS_MAX, padding};
 /// Maximum number of digits of a number in a map.
 const DIGITS_MAX: usize = 20;
 /// The unit in which a file's disk space is counted, in bytes.
-pub(super) const SPACE_BYTES: u64 = 512;
+pub(crate) const SPACE_BYTES: u64 = 512;
 
 /// A range of a file that holds data rather than a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

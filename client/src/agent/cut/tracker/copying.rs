@@ -6,24 +6,33 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rangemap::RangeMap;
 
 use super::changes::{Change, WHOLE};
 use super::listing::{Listing, subtree};
+use super::lock;
 use crate::agent::cut::stamp::Inode;
-use crate::agent::cut::version::Piece;
+use crate::agent::cut::version::{Outline, Piece};
+use crate::files::abandonable::{SHORT_WRITE_MAX, run_within};
 use crate::files::check_room;
 use crate::files::tree::walk::open_below;
 
 /// Maximum number of bytes that are read at once. The program's writes wait for such a read.
 const PART_BYTES_MAX: u64 = 256 << 10;
+/// Number of bytes in memory above which the program waits until they are in the spool.
+const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Copying {
     root: File,
     target: Arc<File>,
+    /// The final size of the target.
+    length: u64,
+    /// The parts that wait in memory, and their total size.
+    queued: Vec<Part>,
+    queued_bytes: usize,
     /// The bytes of each file that are not copied yet, with the distance to their place in the target. It wraps around.
     missing: BTreeMap<PathBuf, RangeMap<u64, u64>>,
     /// The paths of these files, and of the directories above them.
@@ -34,20 +43,25 @@ pub(super) struct Copying {
 }
 
 /// Bytes that have been read, and their place in the target.
-pub(super) struct Part {
+#[derive(Debug)]
+struct Part {
     bytes: Vec<u8>,
     target: Arc<File>,
     at: u64,
 }
 
 impl Part {
-    pub(super) fn write(&self) -> io::Result<()> {
+    fn write(&self) -> io::Result<()> {
         self.target.write_all_at(&self.bytes, self.at)
     }
 }
 
 impl Copying {
-    pub(super) fn new(listing: &Listing, pieces: Vec<Piece>, target: &File) -> io::Result<Self> {
+    pub(super) fn new(
+        listing: &Listing,
+        Outline { length, own, pieces }: Outline,
+        target: &File,
+    ) -> io::Result<Self> {
         check_room(target, pieces.iter().map(|piece| piece.bytes.end - piece.bytes.start).sum())?;
         let mut by_file: HashMap<Inode, RangeMap<u64, u64>> = HashMap::new();
         for Piece { file, bytes, at } in pieces {
@@ -60,7 +74,24 @@ impl Copying {
             missing.insert(path.to_owned(), bytes);
         }
         let (root, target) = (listing.root().try_clone()?, Arc::new(target.try_clone()?));
-        Ok(Self { root, target, missing, paths, opened: None, failure: None })
+        let queued_bytes = own.iter().map(|(bytes, _)| bytes.len()).sum();
+        let queued = own.into_iter().map(|(bytes, at)| Part { bytes, target: Arc::clone(&target), at }).collect();
+        Ok(Self { root, target, length, queued, queued_bytes, missing, paths, opened: None, failure: None })
+    }
+
+    /// Returns the work that writes the rest of this copy, for as long as it is the `current` one. That work holds no lock
+    /// while it writes.
+    pub(super) fn rest(&self, current: Arc<Mutex<Option<Self>>>) -> impl FnOnce() -> io::Result<()> + use<> {
+        let (target, length) = (Arc::clone(&self.target), self.length);
+        move || {
+            target.set_len(length)?;
+            let is_same = |copying: &&mut Self| Arc::ptr_eq(&copying.target, &target);
+            loop {
+                let part = lock(&current).as_mut().filter(is_same).ok_or(ErrorKind::Interrupted)?.read_next()?;
+                let Some(part) = part else { return Ok(()) };
+                part.write()?;
+            }
+        }
     }
 
     /// Records that the entry at `path` is now known as `inode`.
@@ -87,8 +118,12 @@ impl Copying {
         }
     }
 
-    /// Reads any part that is missing. Returns `None` if the copy is complete.
-    pub(super) fn read_next(&mut self) -> io::Result<Option<Part>> {
+    /// Returns any part that is not written yet. Returns `None` if the copy is complete.
+    fn read_next(&mut self) -> io::Result<Option<Part>> {
+        if let Some(part) = self.queued.pop() {
+            self.queued_bytes -= part.bytes.len();
+            return Ok(Some(part));
+        }
         match self.missing.keys().next().cloned() {
             Some(path) => self.read(&path, &WHOLE),
             None => self.failure.take().map_or(Ok(None), Err),
@@ -97,7 +132,13 @@ impl Copying {
 
     fn copy(&mut self, path: &Path, within: &Range<u64>) -> io::Result<()> {
         while let Some(part) = self.read(path, within)? {
-            part.write()?;
+            self.queued_bytes += part.bytes.len();
+            self.queued.push(part);
+            if self.queued_bytes > QUEUED_BYTES_MAX {
+                let parts = std::mem::take(&mut self.queued);
+                self.queued_bytes = 0;
+                run_within(SHORT_WRITE_MAX, move || parts.iter().try_for_each(Part::write))??;
+            }
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use cairn_client::agent::host::GuardMessage;
 use cairn_client::agent::machine::Ended;
+use cairn_client::files::abandonable::run_within;
 use cairn_client::hangup::Hangup;
 use cairn_client::protocol::fault::Cause;
 use cairn_client::protocol::lease::{Alarm, Moment};
@@ -156,7 +157,14 @@ async fn begin(args: &GuardArgs, agent: &mut AgentChannel) -> io::Result<Option<
     let (start, mut lease, mut held) = (Instant::now(), None, None);
     loop {
         if held.is_none() {
-            held = Lock::take(&args.lock)?;
+            let path = args.lock.clone();
+            match run_within(PREVIOUS_GUARD_TIMEOUT, move || Lock::take(&path)) {
+                Ok(taken) => held = taken?,
+                Err(error) => {
+                    agent.send(GuardMessage::Failed(format!("cannot lock {}: {error}", args.lock.display()))).await;
+                    return Ok(None);
+                }
+            }
         }
         // Never start on an expired lease: another node may own the name by now.
         let live = lease.filter(|(stop, _): &(Moment, Moment)| !stop.left().is_zero());
