@@ -68,6 +68,17 @@ impl Mount {
         mount(&["--bind".as_ref(), memory.as_os_str()], at, Some(process))
     }
 
+    /// Makes every write to this file system hang, until the result is dropped.
+    pub fn freeze(&self) -> Frozen<'_> {
+        assert_eq!(
+            count(&self.at.canonicalize().expect("a mount point")),
+            1,
+            "only the test's own mount may be frozen"
+        );
+        Run::of(Command::new("fsfreeze").arg("--freeze").arg(&self.at)).expect(0);
+        Frozen(self)
+    }
+
     /// Returns the free space in bytes.
     pub fn free(&self) -> u64 {
         let found = rustix::fs::statvfs(&self.at).expect("a file system");
@@ -81,6 +92,15 @@ impl Mount {
         let flags = rustix::fs::FallocateFlags::empty();
         rustix::fs::fallocate(&file, flags, 0, self.free().saturating_sub(left)).expect("the space can be allocated");
         path
+    }
+}
+
+/// A frozen file system. Drop this before the processes that use it, because they cannot exit meanwhile.
+pub struct Frozen<'a>(&'a Mount);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0.at).status();
     }
 }
 

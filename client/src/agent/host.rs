@@ -26,6 +26,9 @@ use crate::protocol::lease::{Moment, Term};
 use crate::requests::load::LoadOptions;
 use crate::requests::save::{SaveOptions, SaveOutcome};
 
+/// Returns whether a hung disk keeps the agent from both saving and handing over.
+pub type StuckCheck = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// Everything that an agent needs apart from the cluster.
 pub trait Host: Processes + StateFiles + StateCapture + StateMount {
     /// The machine's clock.
@@ -40,8 +43,14 @@ pub trait Host: Processes + StateFiles + StateCapture + StateMount {
     /// Returns the name of the local node.
     fn node(&self) -> &NodeName;
 
-    /// Returns whether the local node still has the data directory that it had at the agent's start.
+    /// Returns whether the local node still has the data directory that it had at the agent's start, and that does not
+    /// hang.
     fn has_node(&self) -> bool;
+
+    /// Returns the check that precedes each renewal of a lease.
+    fn stuck_check(&self) -> StuckCheck {
+        Box::new(|| false)
+    }
 
     /// Returns a client of the local node.
     fn local_client(&self, timeout: Duration) -> Client;
@@ -212,6 +221,9 @@ pub trait StateCapture {
 
     /// Frees the resources of the ownership's cuts.
     fn end_ownership(&self);
+
+    /// Finds out whether the last save must avoid the local node's spool.
+    async fn prepare_hand_over(&self) {}
 
     /// Checks that the path is of a type that can be saved.
     fn check(&self) -> Result<(), Fault>;

@@ -53,6 +53,7 @@ impl<'a, H: Host> Outage<'a, H> {
             if is_down && next.at <= now() {
                 match self.name_deputy(epoch).await {
                     Ok(Some(deputy)) => {
+                        self.agent.host.prepare_hand_over().await;
                         next.at = now() + next.backoff.next_delay();
                         self.next.set(Some(next));
                         return deputy;

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use crate::agent::host::{Clock, Host};
+use crate::agent::host::{Clock, Host, StuckCheck};
 use crate::agent::machine::Event;
 use crate::connection::Client;
 use crate::connection::backoff::Backoff;
@@ -43,8 +43,9 @@ impl Keeper {
         let client = host.any_client((term.span() / RENEWALS).max(RENEWAL_TIMEOUT_MIN));
         let (refusal, clock) = (Arc::<OnceLock<Error>>::default(), host.clock());
         let refused = Arc::clone(&refusal);
+        let is_stuck = host.stuck_check();
         let renewing = async move {
-            let error = renew(&client, &clock, &name, epoch, &sender).await;
+            let error = renew(&client, &clock, &is_stuck, &name, epoch, &sender).await;
             refused.get_or_init(|| error);
         };
         Self { terms, refusal, is_loss_reported: false, task: host.spawn(renewing.boxed()) }
@@ -76,11 +77,23 @@ impl Drop for Keeper {
 }
 
 /// Renews the lease until the name has another owner, and returns that error.
-async fn renew(client: &Client, clock: &impl Clock, name: &Name, epoch: Epoch, terms: &watch::Sender<Term>) -> Error {
+async fn renew(
+    client: &Client,
+    clock: &impl Clock,
+    is_stuck: &StuckCheck,
+    name: &Name,
+    epoch: Epoch,
+    terms: &watch::Sender<Term>,
+) -> Error {
     let mut backoff = RETRY_BACKOFF;
     loop {
         let due = terms.borrow().renew_at();
         clock.sleep_until(due).await;
+        if is_stuck() {
+            // A renewal would only keep the standbys waiting.
+            sleep(backoff.next_delay()).await;
+            continue;
+        }
         // Count the term from before the request is first sent (R5).
         let asked = clock.now();
         match client.renew(client.new_request(), name, epoch).await {

@@ -8,13 +8,14 @@
 //! - `mount`: the file system over the state; `volatile`: marks a state whose fsyncs have not reached its disk;
 //!   `damage`: the write errors of that disk;
 //! - `local_node`: the local node; `startup`: waits for it; `lock`: allows one agent per name on that node;
-//!   `nested`: protects the state of another agent;
+//!   `hang`: notices that its disk hangs; `nested`: protects the state of another agent;
 //! - `note`, `status`: reports to the user and the node; `sync_habit`: finds a command that rarely syncs;
 //! - `volume`: the agent of a Kubernetes volume, whose workload is pods.
 
 pub(crate) mod args;
 mod capture;
 mod damage;
+mod hang;
 mod hook;
 mod host;
 mod local_node;
@@ -155,7 +156,7 @@ async fn run_on_node(
     let _state_lock = home.lock_state(state)?;
     state.give_to(name).map_err(Fault::from)?;
     tokio::select! {
-        gone = home.until_unguarded(name) => gone?,
+        gone = home.until_unguarded(name, state) => gone?,
         () = signals.end() => return Ok(End::Done),
     }
     if state.is_blank() && state.kind().is_some() {

@@ -19,7 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::cut::{Fingerprint, Handles, Limit, MountWriters, Survey, find_writer, probe_file_system};
+use cairn_client::agent::cut::{
+    self, Fingerprint, Handles, Limit, MountWriters, Survey, find_writer, probe_file_system,
+};
 use cairn_client::agent::machine::{Capture, Cut, Look, OtherWriter, Print, Writer};
 use cairn_client::connection::Client;
 use cairn_client::files::tree::image::Index;
@@ -47,14 +49,20 @@ pub(crate) struct StateReader {
     setup: CaptureSetup,
     pauser: CurrentPauser,
     known: Mutex<KnownFiles>,
-    cutter: Mutex<Cutter>,
-    /// Locked after the cutter.
-    series: Mutex<Series>,
+    history: Mutex<Arc<CutHistory>>,
     /// Whether the cluster is known to store patches and images.
     takes_patches: AtomicBool,
     side_files: Mutex<SideFiles>,
     /// The warnings that have been logged.
     warned: Mutex<BTreeSet<String>>,
+}
+
+/// The earlier cuts, on which the next one builds. A thread that writes to the spool holds these locks meanwhile.
+#[derive(Debug, Default)]
+struct CutHistory {
+    cutter: Mutex<Cutter>,
+    /// Locked after the cutter.
+    series: Mutex<Series>,
 }
 
 #[derive(Debug, Default)]
@@ -99,12 +107,15 @@ impl StateReader {
             setup,
             pauser: CurrentPauser::default(),
             known: Mutex::default(),
-            cutter: Mutex::default(),
-            series: Mutex::default(),
+            history: Mutex::default(),
             takes_patches: AtomicBool::default(),
             side_files: Mutex::default(),
             warned: Mutex::default(),
         }
+    }
+
+    fn history(&self) -> Arc<CutHistory> {
+        Arc::clone(&lock(&self.history))
     }
 
     /// Returns the place for the means to pause the running command.
@@ -115,7 +126,7 @@ impl StateReader {
     /// Returns whether the state is a directory, and [`StateReader::inherit`] has not been called for its series.
     pub(super) fn seeks_layout(&self) -> bool {
         self.setup.state.kind() == Some(Kind::Tree)
-            && self.series.try_lock().is_ok_and(|series| !series.has_inherited)
+            && self.history().series.try_lock().is_ok_and(|series| !series.has_inherited)
     }
 
     /// Continues the layout of the newest version, if that is an image with this index.
@@ -130,12 +141,12 @@ impl StateReader {
 
     /// Changes the series, once a cut that is being staged has noticed that it is no longer needed.
     async fn with_series(self: &Arc<Self>, change: impl FnOnce(&mut Series) + Send + 'static) {
-        if let Ok(mut series) = self.series.try_lock() {
+        let history = self.history();
+        if let Ok(mut series) = history.series.try_lock() {
             return change(&mut series);
         }
-        let reader = Arc::clone(self);
         // A change that is lost costs one failed save: the node refuses a patch of another version than the newest.
-        let _ = blocking(move |_| change(&mut lock(&reader.series))).await;
+        let _ = blocking(move |_| change(&mut lock(&history.series))).await;
     }
 
     /// Records the files from which a command starts as those of the newest version. If that is a cut, it is unknown
@@ -160,13 +171,10 @@ impl StateReader {
         }
     }
 
-    /// Deletes the mirror, once a cut in progress has noticed that it is no longer needed.
-    pub(super) fn end_ownership(self: &Arc<Self>) {
-        let reader = Arc::clone(self);
-        tokio::task::spawn_blocking(move || {
-            *lock(&reader.cutter) = Cutter::default();
-            *lock(&reader.series) = Series::default();
-        });
+    /// Lets the next cut begin with a new mirror. The old one is deleted once no cut in progress uses it.
+    pub(super) fn forget_cuts(&self) {
+        let history = std::mem::take(&mut *lock(&self.history));
+        tokio::task::spawn_blocking(move || drop(history));
     }
 
     /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
@@ -180,7 +188,7 @@ impl StateReader {
     fn survey(&self, mut print: Print, is_for_save: bool) -> Option<Look> {
         let (source, pauser) = (self.setup.state.source()?, self.pauser.get());
         let handles = Handles::of(&pauser.as_deref().map(Pauser::processes).unwrap_or_default());
-        let is_begun = self.series.try_lock().ok().is_none_or(|series| series.is_begun());
+        let is_begun = self.history().series.try_lock().ok().is_none_or(|series| series.is_begun());
         let prefers_cut = self.setup.capture != Capture::Closed && is_begun;
         let earlier = if prefers_cut { Arc::clone(&lock(&self.known).inspected) } else { Arc::default() };
         let survey = earlier.again(&source, &handles);
@@ -188,7 +196,7 @@ impl StateReader {
             let is_audit_due =
                 |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
             let is_open = survey.writer() == Writer::Open || survey.has_database();
-            print.sure &= !(is_open && self.cutter.try_lock().is_ok_and(is_audit_due));
+            print.sure &= !(is_open && self.history().cutter.try_lock().is_ok_and(is_audit_due));
         }
         let mut side_file = None;
         if source.kind == Kind::File && !self.setup.has_snapshot {
@@ -253,8 +261,9 @@ impl StateReader {
         let cut = blocking(move |is_cancelled| {
             let (pauser, mut paused) = (reader.pauser.get(), Duration::ZERO);
             let request = CutRequest { setup: &reader.setup, pauser: pauser.as_deref(), pause, is_cancelled };
-            let taken = lock(&reader.cutter).cut(&request, &mut paused);
+            let taken = lock(&reader.history().cutter).cut(&request, &mut paused);
             let cut = match taken {
+                Ok(_) if is_cancelled() => Cut::Interrupted,
                 Ok(survey) => {
                     let mut known = lock(&reader.known);
                     known.inspected = Arc::new(survey);
@@ -269,7 +278,7 @@ impl StateReader {
 
     /// Returns the fingerprint of the cut that was just taken.
     pub(super) fn last_cut(&self) -> Option<Fingerprint> {
-        self.cutter.try_lock().ok()?.last()
+        self.history().cutter.try_lock().ok()?.last()
     }
 
     /// Writes the cut that was just taken into the spool of the `node`, and makes the state at the path at least as
@@ -282,11 +291,12 @@ impl StateReader {
         let takes_patches = self.takes_patches(node).await;
         let reader = Arc::clone(self);
         let staged = blocking(move |is_cancelled| {
-            let (setup, mut cutter) = (&reader.setup, lock(&reader.cutter));
+            let (setup, history) = (&reader.setup, reader.history());
+            let mut cutter = lock(&history.cutter);
+            let spool = setup.spool.for_mirror_in(&cutter.dir);
             let needs_pause = cutter.has_paused || setup.capture == Capture::Pause;
-            let staging =
-                Staging { spool: setup.spool.get(), damage: &setup.damage, takes_patches, needs_pause, is_cancelled };
-            lock(&reader.series).stage(cutter.mirror()?, &staging, newest)
+            let staging = Staging { spool, damage: &setup.damage, takes_patches, needs_pause, is_cancelled };
+            lock(&history.series).stage(cutter.mirror()?, &staging, newest)
         });
         staged.await?.inspect(|staged| self.warn(&staged.warnings))
     }
@@ -322,16 +332,20 @@ impl StateReader {
 
     /// Copies the state into the spool.
     pub(super) async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
-        let CaptureSetup { state, spool, .. } = &self.setup;
-        let staged = copy::stage(spool.get(), state.path(), state.selection(), may_be_open).await;
-        staged.inspect(|staged| self.warn(&staged.warnings))
+        self.copy(self.setup.state.path(), may_be_open).await.inspect(|staged| self.warn(&staged.warnings))
+    }
+
+    async fn copy(&self, path: &Path, may_be_open: bool) -> Result<Staged, Fault> {
+        let (area, selection) = (Arc::clone(&self.setup.spool), self.setup.state.selection());
+        let kind = if path.is_dir() { Kind::Tree } else { Kind::File };
+        let source = cut::Source { path: path.into(), kind, selection: selection.clone() };
+        let spool = blocking(move |_| area.for_copies(1, &source).clone()).await?;
+        copy::stage(&spool, path, selection, may_be_open).await
     }
 
     /// Copies the output of the snapshot command into the spool. Also returns whether it is empty.
     pub(super) async fn stage_snapshot(&self, snapshot: &Path) -> Result<(Staged, bool), Fault> {
-        let CaptureSetup { state, spool, .. } = &self.setup;
-        let staged = copy::stage(spool.get(), snapshot, state.selection(), true).await?;
-        let staged = staged.with_attributes_of(state.path()).await?;
+        let staged = self.copy(snapshot, true).await?.with_attributes_of(self.setup.state.path()).await?;
         self.warn(&staged.warnings);
         let is_empty = staged.size == 0 || fs::read_dir(snapshot).is_ok_and(|mut entries| entries.next().is_none());
         Ok((staged, is_empty))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
-use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles};
+use cairn_client::agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles, StuckCheck};
 use cairn_client::agent::machine::{Event, Exit, Held, Left, Machine, Mark, Note, Print, Topic};
 use cairn_client::connection::Client;
 use cairn_client::files::replaced::{self, Replaced};
@@ -35,6 +35,7 @@ use super::capture::cutter::CaptureSetup;
 use super::capture::mounted::MountedState;
 use super::capture::side_file;
 use super::damage::Damage;
+use super::hang::HangWatch;
 use super::hook::{HookCommands, Hooks};
 use super::local_node::{Home, guard_lock};
 use super::nested::check_replaceable;
@@ -100,7 +101,8 @@ pub(super) async fn run_agent(
     let Application { workload, hooks, pause_max, owner } = application;
     let client = home.client(REQUEST_MAX).await?;
     let paused = Arc::<PausedTime>::default();
-    let staging = Arc::new(StagingArea::new(&home.spool, &state));
+    let hangs = HangWatch::new(home.spool.dir(), state.path());
+    let staging = Arc::new(StagingArea::new(&home.spool, hangs.clone(), &state));
     let damage = Damage::new(&state);
     let setup = CaptureSetup {
         state: state.clone(),
@@ -118,7 +120,7 @@ pub(super) async fn run_agent(
     }
     let reader = Arc::new(StateReader::new(setup));
     let mounted = config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader)));
-    let status = StatusReporter::new(home.spool.dir(), &config.name, config.settings.every, mounted.clone());
+    let status = StatusReporter::new(home.spool.dir(), hangs.clone(), &config, mounted.clone());
     status.add_moved_aside(replaced::copies(state.path()));
     let host = LinuxHost {
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
@@ -127,6 +129,8 @@ pub(super) async fn run_agent(
         damage,
         reader,
         staging,
+        hangs,
+        times_avoided: Cell::default(),
         status,
         is_standby: config.settings.standby,
         phase: Cell::default(),
@@ -145,6 +149,7 @@ pub(super) async fn run_agent(
     let exit = tokio::select! {
         exit = driver::run(&host, config, orders) => Some(exit),
         () = host.until_standby_without_node() => None,
+        never = host.hangs.keep_probing() => match never {},
         never = host.client.learn_endpoints(&home.node), if !is_managed => match never {},
     };
     // A patch that ended with this process would leave the path torn.
@@ -177,6 +182,9 @@ struct LinuxHost<'a, W> {
     damage: Damage,
     workload: W,
     staging: Arc<StagingArea>,
+    hangs: HangWatch,
+    /// [`HangWatch::times_avoided`] when the spool was last used.
+    times_avoided: Cell<u64>,
     hooks: Hooks,
     notes: Notes,
     status: StatusReporter,
@@ -189,7 +197,7 @@ struct LinuxHost<'a, W> {
 
 impl<W: Workload> LinuxHost<'_, W> {
     async fn until_standby_without_node(&self) {
-        while !self.is_standby || self.phase.get() != "standby" || self.has_node() {
+        while !self.is_standby || self.phase.get() != "standby" || self.home.spool.is_intact() {
             sleep(NODE_CHECK_INTERVAL).await;
         }
     }
@@ -230,7 +238,12 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
     }
 
     fn has_node(&self) -> bool {
-        self.home.spool.is_intact()
+        !self.staging.is_spool_lost()
+    }
+
+    fn stuck_check(&self) -> StuckCheck {
+        let hangs = self.hangs.clone();
+        Box::new(move || hangs.is_stuck())
     }
 
     fn local_client(&self, timeout: Duration) -> Client {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::lock::Lock;
 use super::nested::LOCK_SUFFIX;
+use super::staging::stand_in;
 use super::state::StatePath;
 use crate::terminal::report::Report;
 
@@ -121,13 +122,14 @@ impl Home {
 
     /// Waits until the processes of a previous agent of `name` have exited. The state must not be touched before
     /// that.
-    pub(super) async fn until_unguarded(&self, name: &Name) -> Result<(), Report> {
+    pub(super) async fn until_unguarded(&self, name: &Name, state: &StatePath) -> Result<(), Report> {
         let (path, start) = (guard_lock(&self.spool, name), Instant::now());
+        let beside_state = guard_lock(&stand_in(&self.spool, state), name);
         loop {
             let taken = Lock::take(&path).map_err(|error| {
                 unusable("lock", &path, &error, "give this user write access to the node's spool")
             })?;
-            if taken.is_some() {
+            if taken.is_some() && !Lock::is_held(&beside_state) {
                 return Ok(());
             }
             if start.elapsed() >= UNGUARDED_MAX {

@@ -1,6 +1,7 @@
 //! Takes cuts of the state. All of it blocks.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -9,7 +10,6 @@ use cairn_client::agent::cut::{Dropped, Fingerprint, Handles, Limit, Mirror, Sou
 use cairn_client::agent::machine::{Capture, Cut};
 use cairn_client::connection::backoff::Backoff;
 use cairn_client::protocol::fault::{Cause, Fault, FileFault};
-use cairn_client::requests::spool::Spool;
 use rustix::io::Errno;
 
 use crate::agent::damage::Damage;
@@ -48,6 +48,10 @@ pub(crate) struct CaptureSetup {
 #[derive(Debug, Default)]
 pub(crate) struct Cutter {
     mirror: Option<Mirror>,
+    /// The directory that holds the mirror.
+    pub(crate) dir: PathBuf,
+    /// Whether the spool could not be used when the mirror was created.
+    was_spool_lost: bool,
     /// The last cut. It is in the mirror until the next one is begun.
     last: Option<Fingerprint>,
     /// The time at which the spool was last too small, and its free bytes then.
@@ -115,15 +119,22 @@ impl Cutter {
             // After a cut, a scan reads only the changes before it meets these limits itself.
             source.check_entries()?;
         }
-        let spool = setup.spool.get();
-        if self.no_room.is_some_and(|(at, free)| {
-            at.elapsed() < NO_ROOM_WAIT && free_bytes(spool.dir()) < free + NO_ROOM_GAIN_BYTES
-        }) {
-            return Err(request.explain(Dropped::Store(Errno::NOSPC.into())));
+        let may_return = self.was_spool_lost && !setup.spool.is_spool_lost();
+        let mirror = self.mirror.take().filter(|mirror| *mirror.source() == source && !may_return);
+        if mirror.is_none() {
+            self.was_spool_lost = setup.spool.is_spool_lost();
+            self.dir = setup.spool.for_copies(2, &source).dir().into();
         }
-        let mut mirror = match self.mirror.take().filter(|mirror| *mirror.source() == source) {
+        let dir = &self.dir;
+        if self
+            .no_room
+            .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(dir) < free + NO_ROOM_GAIN_BYTES)
+        {
+            return Err(request.explain(Dropped::Store(Errno::NOSPC.into()), dir));
+        }
+        let mut mirror = match mirror {
             Some(mirror) => mirror,
-            None => new_mirror(spool, source).map_err(|error| request.explain(Dropped::Store(error)))?,
+            None => new_mirror(dir, source).map_err(|error| request.explain(Dropped::Store(error), dir))?,
         };
         if setup.has_command && request.pauser.is_none() {
             mirror.distrust_stamps();
@@ -143,11 +154,11 @@ impl Cutter {
         self.last = result.is_ok().then(|| mirror.fingerprint());
         // A full spool needs the mirror's space for a plain copy.
         self.mirror = Some(mirror).filter(|_| !matches!(result, Err(CutFailure::Scan(Dropped::Store(_)))));
-        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(spool.dir())));
+        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(dir)));
         match result {
             Ok(()) => Ok(survey),
             Err(_) if is_cancelled() => Err(Uncut::Interrupted),
-            Err(CutFailure::Scan(dropped)) => Err(request.explain(dropped)),
+            Err(CutFailure::Scan(dropped)) => Err(request.explain(dropped, dir)),
             Err(CutFailure::Pause(end)) => Err(Uncut::of_pause(end, setup)),
         }
     }
@@ -226,12 +237,12 @@ impl CutRequest<'_> {
         let ends_at = Instant::now() + limit;
         let must_stop = || (self.is_cancelled)() || Instant::now() >= ends_at;
         let scan = |processes: &[_]| scan(&Handles::of(processes), &must_stop);
-        let (result, length) = self.setup.paused.count(|| pauser.pause(limit, scan));
+        let (result, length) = self.setup.paused.count(limit, || pauser.pause(limit, scan));
         *paused += length;
         result.map_err(CutFailure::Pause)?.map_err(CutFailure::Scan)
     }
 
-    fn explain(&self, dropped: Dropped) -> Uncut {
+    fn explain(&self, dropped: Dropped, dir: &Path) -> Uncut {
         let is_paused = self.pause && self.pauser.is_some();
         Uncut::Dropped(match dropped {
             Dropped::Changed(path) if is_paused => format!(
@@ -247,8 +258,8 @@ impl CutRequest<'_> {
             }
             Dropped::Stopped => return Uncut::of_pause(PauseEnd::Expired, self.setup),
             Dropped::Store(error) => format!(
-                "the spool {} cannot take two copies of the state: {}; free some disk space",
-                self.setup.spool.get().dir().display(),
+                "{} cannot take two copies of the state: {}; free some disk space",
+                dir.display(),
                 Cause(&error)
             ),
             Dropped::Unread(fault) => fault.to_string(),
@@ -256,7 +267,7 @@ impl CutRequest<'_> {
     }
 }
 
-/// Creates a mirror in a private file without a name in the spool. It vanishes with this process.
-fn new_mirror(spool: &Spool, source: Source) -> io::Result<Mirror> {
-    Mirror::new(source, tempfile::tempfile_in(spool.dir())?)
+/// Creates a mirror in a private file without a name in `dir`. It vanishes with this process.
+fn new_mirror(dir: &Path, source: Source) -> io::Result<Mirror> {
+    Mirror::new(source, tempfile::tempfile_in(dir)?)
 }

@@ -125,7 +125,7 @@ impl MountedState {
             let watch = listing.watch();
             drop(state.tracker.freeze(listing)?);
             if let Some(series) = loaded.and_then(|loaded| Series::of_loaded(&loaded, listing)) {
-                *lock(&state.reader.series) = series;
+                *lock(&state.reader.history().series) = series;
             }
             let reader = Arc::clone(&state.reader);
             let on_write_error = Arc::new(move |file: &Path, error: &io::Error| {
@@ -238,7 +238,7 @@ impl MountedState {
             cuts.taken = Some(self.take_cut(&mut cuts)?);
             Ok(())
         };
-        let (taken, length) = setup.paused.count(|| pauser.pause(setup.pause_max, cut));
+        let (taken, length) = setup.paused.count(setup.pause_max, || pauser.pause(setup.pause_max, cut));
         *paused = length;
         taken.map_err(|end| Uncut::of_pause(end, setup)).inspect_err(|_| self.discard_cut(&mut lock(&self.cuts)))?
     }
@@ -302,7 +302,8 @@ impl MountedState {
         newest: impl Future<Output = Option<NewestVersion>>,
         is_cancelled: &Limit<'_>,
     ) -> Result<(), Fault> {
-        let mut series = lock(&self.reader.series);
+        let history = self.reader.history();
+        let mut series = lock(&history.series);
         if std::mem::take(&mut cuts.needs_comparison) {
             series.verify_next();
         }
@@ -316,7 +317,7 @@ impl MountedState {
     fn take_cut(&self, cuts: &mut Cuts) -> Result<Staged, Fault> {
         self.discard_cut(cuts);
         let listing = self.listing(cuts)?;
-        let staged = lock(&self.reader.series).cut(&self.tracker, listing, &self.reader.setup.spool)?;
+        let staged = lock(&self.reader.history().series).cut(&self.tracker, listing, &self.reader.setup.spool)?;
         if let Some(mount) = self.active() {
             self.bypasses.handle(&self.reader, &mount, listing);
         }

@@ -154,7 +154,7 @@ impl Series {
         {
             Content::Memory(bytes.into())
         } else {
-            let target = area.get().writer()?;
+            let target = area.create(patch.as_ref().map_or_else(|| versions.data_bytes(), Patch::data_bytes))?;
             let begun = frozen.begin_copy(listing, versions, patch.as_ref(), target.file());
             begun.map_err(|error| FileFault::new("write to", target.path(), &error))?;
             Content::Spooled(target.commit_tree())

@@ -9,7 +9,7 @@ use cairn_client::agent::driver::REQUEST_MAX;
 use cairn_client::agent::host::{Host, StateCapture, StateMount};
 use cairn_client::agent::machine::{Cut, Look, OtherWriter};
 use cairn_client::connection::Client;
-use cairn_client::protocol::fault::Fault;
+use cairn_client::protocol::fault::{Fault, FileFault};
 use cairn_client::requests::load::NewestVersion;
 use cairn_client::requests::save::{SaveOptions, SaveOutcome};
 use tokio::time::timeout;
@@ -37,10 +37,23 @@ impl<W: Workload> LinuxHost<'_, W> {
 
     /// Lets the first version of a directory continue the layout of the newest one.
     async fn inherit_layout(&self) {
-        if self.reader.seeks_layout() {
+        if self.reader.seeks_layout() && !self.hangs.is_hung() {
             let newest = self.open_newest(&self.local_client(NEWEST_WAIT_MAX));
             let index = timeout(NEWEST_WAIT_MAX, async { newest.await?.index().await }).await;
             self.reader.inherit(index.ok().flatten()).await;
+        }
+    }
+
+    /// Runs work that may write to the spool, and abandons it if the spool begins to hang.
+    async fn unless_spool_hangs<T>(&self, work: impl Future<Output = T>) -> Result<T, Fault> {
+        let times = self.hangs.times_avoided();
+        if self.times_avoided.replace(times) != times && self.mounted.is_none() {
+            // The mirror is in the spool, and an abandoned thread may hold its lock.
+            self.reader.forget_cuts();
+        }
+        tokio::select! {
+            done = work => Ok(done),
+            () = self.hangs.until_avoided(times) => Err(FileFault::other("the node's disk does not reply").into()),
         }
     }
 
@@ -63,8 +76,12 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     fn end_ownership(&self) {
-        self.reader.end_ownership();
+        self.reader.forget_cuts();
         self.damage.end_ownership();
+    }
+
+    async fn prepare_hand_over(&self) {
+        self.hangs.probe_spool().await;
     }
 
     fn check(&self) -> Result<(), Fault> {
@@ -84,7 +101,10 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     async fn cut(&self, pause: bool) -> (Cut, Duration) {
         match &self.mounted {
             Some(mounted) => mounted.cut(pause, self.open_newest(&self.local_client(NEWEST_WAIT_MAX))).await,
-            None => self.reader.cut(pause).await,
+            None => {
+                let cut = self.unless_spool_hangs(self.reader.cut(pause)).await;
+                cut.unwrap_or_else(|fault| (Cut::Dropped(fault.to_string()), Duration::ZERO))
+            }
         }
     }
 
@@ -94,8 +114,8 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
 
     async fn stage_cut(&self, client: &Client) -> Result<Staged, Fault> {
         let staged = match &self.mounted {
-            Some(mounted) => mounted.stage(client, self.open_newest(client)).await,
-            None => self.reader.stage_cut(client, self.open_newest(client)).await,
+            Some(mounted) => self.unless_spool_hangs(mounted.stage(client, self.open_newest(client))).await?,
+            None => self.unless_spool_hangs(self.reader.stage_cut(client, self.open_newest(client))).await?,
         };
         // An unchanged cut confirms fsyncs without a save.
         self.damage.check()?;
@@ -103,12 +123,12 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
-        self.reader.stage_copy(may_be_open).await
+        self.unless_spool_hangs(self.reader.stage_copy(may_be_open)).await?
     }
 
     async fn stage_snapshot(&self) -> Result<(Staged, bool), Fault> {
         let snapshot = self.hooks.snapshot().await?;
-        self.reader.stage_snapshot(snapshot.path()).await
+        self.unless_spool_hangs(self.reader.stage_snapshot(snapshot.path())).await?
     }
 
     async fn sync(&self) -> Result<(), Fault> {

@@ -1,6 +1,7 @@
 //! The agent's side of a pause: it asks the guard to stop and resume the command, from a thread that may block.
 
 use std::fmt::Debug;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -114,12 +115,13 @@ impl Pauser {
 
 /// The total time for which the command has been paused, including a pause in progress.
 #[derive(Debug, Default)]
-pub(crate) struct PausedTime(Mutex<(Duration, Option<Instant>)>);
+pub(crate) struct PausedTime(Mutex<(Duration, Option<Range<Instant>>)>);
 
 impl PausedTime {
-    /// Counts the time that `work` takes.
-    pub(crate) fn count<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1 = Some(Instant::now());
+    /// Counts the time that `work` takes. The guard resumes the command after `limit`, even if `work` hangs.
+    pub(crate) fn count<T>(&self, limit: Duration, work: impl FnOnce() -> T) -> T {
+        let (earlier, now) = (self.total(), Instant::now());
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (earlier, Some(now..now + limit));
         let result = work();
         let total = self.total();
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (total, None);
@@ -127,7 +129,7 @@ impl PausedTime {
     }
 
     pub(crate) fn total(&self) -> Duration {
-        let (earlier, since) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        earlier + since.map_or(Duration::ZERO, |since| since.elapsed())
+        let (earlier, pause) = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        earlier + pause.map_or(Duration::ZERO, |pause| pause.end.min(Instant::now()) - pause.start)
     }
 }
