@@ -95,10 +95,15 @@ impl HangWatch {
         tracing::warn!(spool = %self.spool.display(), "the node's disk has not replied for {SHORT_WRITE_MAX:?}");
     }
 
-    /// Finds out whether the spool hangs. A disk that refuses the write does not.
+    /// Finds out whether the creation of a file in the spool hangs. A refusal is no hang.
     pub(super) async fn probe_spool(&self) {
         let spool = self.spool.clone();
-        // The page cache would hide a hung device.
+        self.write(|| drop(tempfile_in(spool))).await;
+    }
+
+    /// Works like [`HangWatch::probe_spool`], and also finds a hung device that the page cache hides.
+    pub(super) async fn probe_device(&self) {
+        let spool = self.spool.clone();
         let probe = || tempfile_in(spool).and_then(|mut file| file.write_all(&[0]).and_then(|()| file.sync_data()));
         self.write(|| drop(probe())).await;
     }

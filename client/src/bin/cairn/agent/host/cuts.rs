@@ -81,7 +81,7 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     async fn prepare_hand_over(&self) {
-        self.hangs.probe_spool().await;
+        self.hangs.probe_device().await;
     }
 
     fn check(&self) -> Result<(), Fault> {
@@ -99,6 +99,10 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     async fn cut(&self, pause: bool) -> (Cut, Duration) {
+        if pause && self.mounted.is_some() {
+            // Such a cut first uses the spool while the command is paused.
+            self.hangs.probe_spool().await;
+        }
         match &self.mounted {
             Some(mounted) => mounted.cut(pause, self.open_newest(&self.local_client(NEWEST_WAIT_MAX))).await,
             None => {
