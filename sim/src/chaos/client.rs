@@ -189,8 +189,10 @@ impl Desk {
                 let (content, parent) =
                     self.contents.borrow().get(&request).cloned().context("a save without content")?;
                 let _saving = Saving::begin(self, request, (to.name.clone(), name.clone()));
+                let tries = self.history.borrow().calls.iter().filter(|call| call.request == request).count();
                 let options = SaveOptions {
                     request,
+                    repeats: tries > 1,
                     replicas,
                     ack,
                     keep,

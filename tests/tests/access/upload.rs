@@ -205,6 +205,16 @@ fn upload_needs_the_right_to_save_the_name_and_room_on_the_node() {
 }
 
 #[test]
+fn repeated_save_whose_upload_is_refused_does_not_deny_its_commit() {
+    let n1 = Machine::new("n1", &[("node.capacity", "3MiB")]).found();
+    let user = User::issued(n1.cairn("key new web --on web"));
+    files::random(&user.path(""), "large", 2 << 20, 1);
+    let save = "save web large --upload --replicas 0 --request-id 1d8f1339-455f-42f8-9ece-1a3df4412fd2";
+    user.run(&n1.rpc, save).expect(0);
+    assert_eq!(user.run(&n1.rpc, save).expect(7).error()["outcome"], "unknown");
+}
+
+#[test]
 fn lower_keep_makes_room_on_a_full_node() {
     let n1 = Machine::new("n1", &[("node.capacity", "1MiB")]).found();
     let user = User::issued(n1.cairn("key new web --may save"));

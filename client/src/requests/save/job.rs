@@ -252,8 +252,12 @@ impl SaveJob {
                 Way::Spool(_) if may_carry => is_carried = true,
                 // Among several endpoints, only an upload finds the owner.
                 Way::Upload if may_carry && client.endpoints().len() == 1 => is_carried = true,
-                Way::Spool(spool) => self.spool(spool, &hello, retry).await?,
-                Way::Upload => self.upload(client, &session, &hello, retry).await?,
+                Way::Spool(spool) => {
+                    self.spool(spool, &hello, retry).await.map_err(|fault| self.undelivered(fault.into()))?
+                }
+                Way::Upload => {
+                    self.upload(client, &session, &hello, retry).await.map_err(|end| self.undelivered(end))?
+                }
             }
         }
         self.request.wait = client.wait_in_all();

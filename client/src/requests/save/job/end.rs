@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_store::digest::Digest;
 
 use super::SaveJob;
+use crate::connection::retry::AttemptEnd;
 use crate::files::blocking::blocking;
 use crate::files::source::SourceFile;
 use crate::protocol::api::{Code, Error, Outcome, Saved};
@@ -25,6 +26,16 @@ impl SaveJob {
                 Ok(saved)
             }
             Err(fault) => Err(self.abandon(fault)),
+        }
+    }
+
+    /// Returns the error for content that has not reached the node. The node has then not seen the request id, so an
+    /// earlier save with that id may have been committed (R6).
+    pub(super) fn undelivered(&self, end: AttemptEnd) -> AttemptEnd {
+        match end {
+            _ if !self.repeats || end.is_retryable() => end,
+            AttemptEnd::Failure(failure) => failure.error.unknown().into(),
+            AttemptEnd::Fault(fault) => fault.unknown().into(),
         }
     }
 
