@@ -119,9 +119,9 @@ fn ages_are_unknown_once_a_status_omits_an_earlier_save() {
     let mut scene = Scene::new();
     scene.save(2, &[1, 2]);
     scene.save(1, &[1, 2]);
-    assert_eq!(ages(&scene.after(0))[0], Some(3), "the status precedes version 2");
-    scene.activity(1).written_at = CLOCK;
     assert_eq!(ages(&scene.after(0)), [None; 3]);
+    Arc::make_mut(scene.segment().versions.get_mut(&Version(2)).unwrap()).created = WallTime(CLOCK.0 + 1);
+    assert_eq!(ages(&scene.after(0))[0], Some(3), "the status precedes version 2");
 }
 
 #[test]
