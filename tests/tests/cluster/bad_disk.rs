@@ -156,7 +156,7 @@ fn agent_reports_a_full_disk_and_saves_once_space_is_freed() {
     let filler = disk.fill("filler", 2 << 20);
     agent.signal(Signal::USR2);
     let failed = agent.until("save_failed");
-    assert!(failed["message"].as_str().unwrap().contains("free some disk space"), "{failed}");
+    assert!(failed["message"].as_str().unwrap().contains("no space for 4000000 bytes (free space"), "{failed}");
     fs::remove_file(&filler).unwrap();
     assert_eq!(agent.until("saved")["version"], 2);
     assert_eq!((agent.count("started"), agent.count("ended")), (1, 0), "{:?}", agent.all());
