@@ -79,7 +79,7 @@ impl Copying {
         Ok(Self { root, target, length, queued, queued_bytes, missing, paths, opened: None, failure: None })
     }
 
-    /// Returns the work that writes the rest of this copy, for as long as it is the `current` one. That work holds no lock
+    /// Returns the work that writes the rest of this copy, while it is the `current` one. That work holds no lock
     /// while it writes.
     pub(super) fn rest(&self, current: Arc<Mutex<Option<Self>>>) -> impl FnOnce() -> io::Result<()> + use<> {
         let (target, length) = (Arc::clone(&self.target), self.length);
