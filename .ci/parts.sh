@@ -13,10 +13,11 @@ part() {
     descriptions[$1]=$2 paths[$1]=$3 filters[$1]=${4:-}
 }
 
-manifests='Cargo. .cargo/ store/Cargo. client/Cargo. node/Cargo.'
-simulated='store/ node/ sim/ client/src/agent client/src/connection client/src/protocol client/src/requests'
+manifests="Cargo. .cargo/ $(echo {store,client,client/*,node}/Cargo.toml)"
+simulated='store/ node/ sim/ client/agent client/protocol client/requests'
 storage='store/src/disk node/src/env node/src/raft node/src/storage node/src/transfer node/src/service/save'
-capture='client/src/agent client/src/files client/src/bin/cairn/agent'
+host='client/guard client/host client/mount'
+capture="client/agent client/cut client/files $host"
 packaged='deploy/package deploy/systemd deploy/config tests/debian.sh'
 external=tests/tests/external
 
@@ -39,7 +40,7 @@ simulate() {
 }
 need_mounts() { [ "$EUID" = 0 ] && [ -c /dev/fuse ] || exit 77; }
 
-part lint 'clippy with the other sets of features, and rustdoc' "$manifests clippy.toml store/ client/src node/ sim/ tests/src"
+part lint 'clippy with the other sets of features, and rustdoc' "$manifests clippy.toml store/ client/ node/ sim/ tests/src"
 part_lint() {
     # Tests are built with crash points and Kubernetes, and users build without them.
     cargo clippy --workspace --bins --locked -- -D warnings
@@ -74,7 +75,8 @@ part plants '[BUG…] the simulation catches each planted bug' "$simulated"
 part_plants() { sim/plants/run "$@"; }
 
 part fuzz '[DURATION [TARGET…]] the parsers of untrusted input, for 15m in all' \
-    'tests/fuzz tests/parsers tests/corpus store/ client/src/protocol client/src/files client/src/input node/src/config node/src/raft'
+    'tests/fuzz tests/parsers tests/corpus store/ client/protocol client/files client/cut client/kubernetes/src/authority
+     node/src/config node/src/raft'
 part_fuzz() {
     local span
     span=$(seconds "${1:-15m}")
@@ -86,7 +88,7 @@ part stress 'short soaks, ten nodes, and the limits of memory and connections' \
     'is_lost_when_nodes_ is_lost_in_a_network_partition survives_repeated_node_failures
      scale::ten_nodes:: scale::memory:: scale::connection_limit::'
 
-part restarts '[COUNT] twenty rolling restarts under load fail no save' "$storage client/src/connection client/src/requests"
+part restarts '[COUNT] twenty rolling restarts under load fail no save' "$storage client/requests"
 part_restarts() { CAIRN_ROLLING_ROUNDS=${1:-20} slow_tests compat::rolling::; }
 
 part soak '[KIND [FLAG…]] every kind of soak, with optimised programs' "$storage tests/soak tests/src/site"
@@ -128,15 +130,15 @@ part s3 'global storage on two S3 servers' \
     'global::s3 global::seaweed::'
 
 part http 'the status page in a browser, Prometheus, and a load balancer' \
-    "node/src/service node/src/support client/src/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \
+    "node/src/service node/src/support client/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \
     'external::page:: external::primary:: external::prometheus::'
 
-part benchmarks 'a short run of each benchmark' 'client/src/bin/cairn/bench tests/tests/scale/bench' 'scale::bench::'
+part benchmarks 'a short run of each benchmark' 'client/bench tests/tests/scale/bench' 'scale::bench::'
 
-part pacemaker 'the resource agent' "deploy/ocf client/src/bin/cairn/agent $external/ocf" 'external::ocf::'
+part pacemaker 'the resource agent' "deploy/ocf $host $external/ocf" 'external::ocf::'
 
 part packages 'the .deb, the .rpm and the units, under systemd' \
-    "$packaged client/src/bin/cairn/agent node/src/bin docs/install.md tests/package.sh $external/systemd" 'external::systemd::'
+    "$packaged $host node/src/bin docs/install.md tests/package.sh $external/systemd" 'external::systemd::'
 part_packages() {
     build cairn cairnd
     tests/package.sh "$programs"
@@ -149,8 +151,7 @@ part_databases() {
 }
 
 part kubernetes 'the manifests, and two cases in a real cluster' \
-    "deploy/container deploy/helm deploy/kubernetes client/src/bin/cairn/kubernetes client/src/bin/cairn/agent
-     client/src/protocol/authority tests/kubernetes $external/kubernetes" 'external::kubernetes::'
+    "deploy/container deploy/helm deploy/kubernetes client/kubernetes $host tests/kubernetes $external/kubernetes" 'external::kubernetes::'
 part_kubernetes() {
     build cairn cairnd
     tests/kubernetes/run "$programs" short

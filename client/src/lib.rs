@@ -30,45 +30,21 @@
 //!
 //! The modules of release 0.1.0, such as `cairn_client::dial`, still work but are hidden from this documentation.
 
-// Each module imports only those listed before it. All but `facade` are internal: they are public for the programs.
+// The work is done by the crates below this one, which ARCHITECTURE.md maps.
 //
-// - `input`: the parsers of sizes, durations and other values that people type.
-// - `protocol`: the contract between clients and nodes.
-// - `files`: reading and writing local files and directories safely.
-// - `connection`: sending a request to whichever node replies.
-// - `requests`: saves, loads and the other operations.
-// - `agent`: the failover agent's decisions, their driver, and its cuts.
-// - `views`: the JSON documents and tables of `cairn` and of the HTTP port.
 // - `facade`: the interface for applications, exported here.
-// - `v0_1`: the paths under which release 0.1.0 offered these modules.
-// - `hangup`: the handling of SIGHUP, which both programs share.
+// - `v0_1`, `v0_2`: the paths under which those releases offered the modules of the crates below.
 
-#[doc(hidden)]
-pub mod agent;
-#[doc(hidden)]
-pub mod connection;
 mod facade;
-#[doc(hidden)]
-pub mod files;
-#[doc(hidden)]
-pub mod hangup;
-#[doc(hidden)]
-pub mod input;
-#[doc(hidden)]
-pub mod protocol;
-#[doc(hidden)]
-pub mod requests;
 mod v0_1;
-#[cfg(feature = "views")]
-#[doc(hidden)]
-pub mod views;
+mod v0_2;
 
 pub use facade::{
     Ack, Archive, Change, ClaimOptions, Claimed, Client, Digest, Epoch, Error, ErrorKind, Event, Kind, LoadOptions,
     Loaded, Patch, SaveOptions, Saved, Segment, SegmentSummary, Source, Update, Version, VersionInfo, Watch,
 };
 #[doc(hidden)]
-pub use v0_1::*;
+pub use {v0_1::*, v0_2::*};
 
 /// Version of this build, with its commit if that is known.
 #[doc(hidden)]

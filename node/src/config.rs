@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::input::{duration, size};
-use cairn_client::protocol::fault::Cause;
+use cairn_client_protocol::fault::Cause;
+use cairn_client_protocol::input::{duration, size};
 use cairn_store::level::Level;
 use cairn_store::node::{NodeName, Profile, Role};
 use tracing_subscriber::EnvFilter;

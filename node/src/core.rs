@@ -12,7 +12,7 @@ pub(crate) mod survey;
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::{Loaded, Saved};
+use cairn_client_protocol::api::{Loaded, Saved};
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::level::Level;
 use cairn_store::name::Name;

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::id::{CopyId, NodeId, SegmentId, TierId};

@@ -43,3 +43,6 @@ pub mod service;
 pub mod storage;
 pub mod support;
 pub mod transfer;
+
+/// Version of this build, with its commit if that is known.
+pub const BUILD: &str = env!("CAIRN_BUILD");

@@ -36,9 +36,9 @@ mod v0_1;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::call::CairnJson;
-use cairn_client::protocol::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
-use cairn_client::protocol::codec;
+use cairn_client_protocol::api::call::CairnJson;
+use cairn_client_protocol::api::{Cairn, Error, FRAME_BYTES_MAX, WAIT_MAX};
+use cairn_client_protocol::codec;
 use cairn_store::access::{Names, Right};
 use futures::{FutureExt, StreamExt};
 use tarpc::server::{BaseChannel, Channel};

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::wire::{Refusal, RefusalCode};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::wire::{Refusal, RefusalCode};
 use cairn_store::crash_point;
 use cairn_store::disk::{Allocation, Toc};
 use cairn_store::id::{CopyId, SegmentId};

@@ -1,7 +1,7 @@
 //! The data plane: payloads travel directly between nodes, never through Raft.
 //!
 //! The owner of a new version *pushes* it to each holder, and gets a receipt. A loader *pulls* a version from holders.
-//! Either way, the receiver requests only the bytes that it lacks ([`cairn_client::protocol::wire::ranges`]). A cluster that may
+//! Either way, the receiver requests only the bytes that it lacks ([`cairn_client_protocol::wire::ranges`]). A cluster that may
 //! still contain nodes of 0.1.0 sends whole files instead.
 //!
 //! **Whole operations**
@@ -54,7 +54,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::{self, Frame, Refusal, RefusalCode, WireError};
+use cairn_client_protocol::wire::{self, Frame, Refusal, RefusalCode, WireError};
 use cairn_store::disk::small_copy_id;
 use cairn_store::id::{CopyId, SegmentId};
 use cairn_store::level::Level;

@@ -1,7 +1,7 @@
 //! Failover agents on simulated machines. They run the driver and the state machine of `cairn run`.
 //!
 //! ```text
-//! site ──restarts──► cairn_client::agent::driver ──► host ──► guard ──► application
+//! site ──restarts──► cairn_client_agent::driver ──► host ──► guard ──► application
 //!                                                      └────► home: the state and its mark, on the machine's disk
 //! ```
 //!

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::file::{Load, Save};
-use cairn_client::protocol::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
-use cairn_client::protocol::key::Key;
+use cairn_client_protocol::api::file::{Load, Save};
+use cairn_client_protocol::api::{Error, LoadRequest, Loaded, Progress, SaveRequest, Saved, SegmentDetail};
+use cairn_client_protocol::key::Key;
+use cairn_client_requests::connection::Client;
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;
 use cairn_store::id::RequestId;

@@ -20,8 +20,8 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Loaded;
-use cairn_client::protocol::api::file::Load;
+use cairn_client_protocol::api::Loaded;
+use cairn_client_protocol::api::file::Load;
 use cairn_store::digest::Digest;
 use cairn_store::disk::{CopyInfo, Disk, FORMER, Position, SmallCopy, Ticket};
 use cairn_store::id::{CopyId, StackId};

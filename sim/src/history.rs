@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error, Outcome};
+use cairn_client_protocol::api::{Code, Error, Outcome};
 use cairn_store::digest::Digest;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::name::Name;

@@ -8,8 +8,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_client::connection::dial::{self, Connect};
-use cairn_client::protocol::key::Key;
+use cairn_client_protocol::key::Key;
+use cairn_client_requests::connection::dial::{self, Connect};
 use cairn_node::env::{Env, Listener, Net, PayloadLimits, Progress, ReadAt, Sink, Stream};
 use cairn_node::transfer::stream;
 use cairn_store::id::RequestId;

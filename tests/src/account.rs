@@ -5,8 +5,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 
-use cairn_client::protocol::key::KEY_VARIABLE;
-use cairn_client::protocol::key::local::APPLICATION_FILE;
+use cairn_client_protocol::key::KEY_VARIABLE;
+use cairn_client_protocol::key::local::APPLICATION_FILE;
 
 use crate::confined::wrapped;
 use crate::{Cluster, Run, bins, run, skipped};

@@ -5,10 +5,10 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::agent::cut::write_image;
-use cairn_client::connection::Client;
-use cairn_client::requests::save::{SaveOptions, Source};
-use cairn_client::requests::spool::SpoolFile;
+use cairn_client_cut::write_image;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{SaveOptions, Source};
+use cairn_client_requests::spool::SpoolFile;
 
 use crate::cluster::Cluster;
 use crate::files::{self, BLOCK};

@@ -9,7 +9,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Mutex, PoisonError};
 
-use cairn_client::protocol::key::local;
+use cairn_client_protocol::key::local;
 
 /// Ports for tests. They exclude the default ports of `cairnd`, the range from which `cairnd dev --base-port 0` draws,
 /// and the kernel's ephemeral ports.

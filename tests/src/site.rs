@@ -14,8 +14,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{NodeInfo, NodeState};
+use cairn_client_protocol::api::{NodeInfo, NodeState};
+use cairn_client_requests::connection::Client;
 use cairn_store::node::{NodeName, Role};
 use tokio::runtime::{Handle, Runtime};
 
@@ -205,7 +205,7 @@ impl Site {
                         nodes = members;
                     }
                     Err(error) => {
-                        let error: cairn_client::protocol::api::Error = error;
+                        let error: cairn_client_protocol::api::Error = error;
                         why = format!("{name}: {error}");
                         return Ok(None);
                     }

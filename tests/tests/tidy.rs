@@ -17,6 +17,22 @@ const EDGES: [(&str, &[&str]); 8] = [
     ("fuzz", &["parsers"]),
 ];
 
+/// The crates below `client`. Each may import `store`, and those before it.
+const CLIENT_PARTS: [&str; 12] = [
+    "protocol",
+    "files",
+    "requests",
+    "views",
+    "terminal",
+    "agent",
+    "cut",
+    "mount",
+    "guard",
+    "host",
+    "kubernetes",
+    "bench",
+];
+
 /// The modules of `sim` that `soak` may use: the history of replies to clients, and its checkers.
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
@@ -58,17 +74,14 @@ const IMPURE: [&str; 12] = [
 
 /// The only files that may contain `unsafe`.
 const UNSAFE: [&str; 4] = [
-    "client/src/bin/cairn/agent/mount/allocator.rs",
-    "client/src/files/fcntl.rs",
-    "client/src/files/shared_map.rs",
+    "client/mount/src/allocator.rs",
+    "client/files/src/fcntl.rs",
+    "client/files/src/shared_map.rs",
     "store/src/disk/write_back.rs",
 ];
 
 /// Maximum number of lines in a source file, not counting its tests.
 const LINES_MAX: usize = 500;
-
-/// The sources of the libraries and programs whose imports are checked for circles.
-const LAYERED: [&str; 5] = ["store/src", "client/src", "client/src/bin/cairn", "node/src", "node/src/bin/cairnd"];
 
 /// Maximum number of files that import each other in a circle.
 const CIRCLE_MAX: usize = 4;
@@ -91,13 +104,13 @@ fn folder(name: &str) -> PathBuf {
     }
 }
 
-/// Returns the Rust files under `dir`, excluding nested crates.
+/// Returns the Rust files under `dir`, excluding nested crates other than the parts of `client`.
 fn sources(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let path = entry.path();
         if path.is_dir() {
-            if !path.join("Cargo.toml").exists() {
+            if dir == folder("client") || !path.join("Cargo.toml").exists() {
                 found.extend(sources(&path));
             }
         } else if path.extension().is_some_and(|e| e == "rs") {
@@ -106,6 +119,12 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+/// Returns the sources of the libraries and programs whose imports are checked for circles.
+fn layered() -> impl Iterator<Item = String> {
+    let others = ["store/src", "client/src", "client/src/bin/cairn", "node/src", "node/src/bin/cairnd"];
+    others.map(str::to_owned).into_iter().chain(CLIENT_PARTS.map(|part| format!("client/{part}/src")))
 }
 
 fn short(path: &Path) -> String {
@@ -180,7 +199,7 @@ fn imports(name: &str) -> Imports {
         let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
         imports.insert(module.clone(), paths_in(text, module).into_iter().map(&file_of).collect());
     }
-    assert!(imports.values().flatten().count() > files.len(), "found too few imports in {name}");
+    assert!(2 * imports.values().flatten().count() > files.len(), "found too few imports in {name}");
     imports
 }
 
@@ -223,8 +242,8 @@ fn a_circle_contains_only_modules_that_import_each_other() {
 /// test finds the circles between such units.
 #[test]
 fn at_most_four_files_import_each_other_in_a_circle() {
-    for name in LAYERED {
-        let mut imports = imports(name);
+    for name in layered() {
+        let mut imports = imports(&name);
         for (module, imported) in &mut imports {
             imported.retain(|other| !other.starts_with(module));
         }
@@ -238,9 +257,9 @@ fn at_most_four_files_import_each_other_in_a_circle() {
 #[test]
 fn top_level_modules_import_each_other_one_way_only() {
     let top = |module: Module| -> Module { module.into_iter().take(1).collect() };
-    for name in LAYERED {
+    for name in layered() {
         let mut units = Imports::new();
-        for (module, imported) in imports(name) {
+        for (module, imported) in imports(&name) {
             units.entry(top(module)).or_default().extend(imported.into_iter().map(top));
         }
         // The crate's root only lists and re-exports its modules.
@@ -267,6 +286,21 @@ fn crates_import_leftward_only() {
     }
 }
 
+#[test]
+fn parts_of_the_client_are_imported_only_from_above() {
+    let check = |packages: &[&str], last: &str| {
+        let crates = dependencies(packages);
+        let used = CLIENT_PARTS.into_iter().rfind(|part| crates.contains(&format!("cairn-client-{part}")));
+        assert_eq!(used, Some(last), "the highest part that {packages:?} needs");
+    };
+    for part in CLIENT_PARTS {
+        check(&["-p", &format!("cairn-client-{part}")], part);
+    }
+    check(&["-p", "cairn-client", "--no-default-features"], "requests");
+    check(&["-p", "cairn-node"], "views");
+    check(&["-p", "cairn-sim"], "agent");
+}
+
 /// The paths of release 0.1.0 are for its users. Cairn's own code has one path to each item.
 #[test]
 fn released_paths_are_used_only_by_the_released_program() {
@@ -282,11 +316,7 @@ fn released_paths_are_used_only_by_the_released_program() {
         let is_library = short(&path).starts_with("client/src") && !short(&path).contains("/bin/");
         let text = if is_library { text } else { text.replace("crate::", "").replace("cairn_client::", "crate::") };
         for used in paths_in(&text.replace("super::", ""), &[]).iter().filter_map(|path| path.first()) {
-            assert!(
-                used == "hangup" || !modules.contains(used.as_str()),
-                "{} uses the old path {used}",
-                short(&path)
-            );
+            assert!(!modules.contains(used.as_str()), "{} uses the old path {used}", short(&path));
         }
     }
 }
@@ -337,15 +367,15 @@ fn crash_points_are_listed_and_absent_from_normal_builds() {
 fn library_alone_has_no_dependency_of_the_command_line() {
     let crates = dependencies(&["-p", "cairn-client", "--no-default-features"]);
     assert!(crates.contains("tarpc"), "{crates:?}");
-    for name in ["clap", "comfy-table", "h2", "indicatif", "sd-notify"] {
+    for name in ["clap", "comfy-table", "fuser", "h2", "indicatif", "rusqlite", "sd-notify"] {
         assert!(!crates.contains(name), "an application would compile {name}");
     }
 }
 
 #[test]
 fn only_the_feature_kubernetes_compiles_the_dependencies_of_the_driver() {
-    assert!(!dependencies(&[]).contains("prost"), "the README's first command would compile prost");
-    assert!(dependencies(&["--features", "cairn-client/kubernetes"]).contains("prost"));
+    assert!(!dependencies(&["-p", "cairn-client"]).contains("prost"), "`cargo install` would compile prost");
+    assert!(dependencies(&["-p", "cairn-client", "--features", "kubernetes"]).contains("prost"));
 }
 
 /// Returns the crates that a normal build of these packages compiles.
@@ -404,8 +434,9 @@ fn nothing_is_unsafe_or_unfinished() {
 #[test]
 fn source_files_are_small_and_have_a_module_comment() {
     // The fuzz targets are one-liners.
-    for (name, _) in EDGES.iter().filter(|(name, _)| *name != "fuzz") {
-        for path in sources(&folder(name).join("src")).into_iter().filter(|path| !is_test(path)) {
+    let crates = EDGES.iter().filter(|(name, _)| *name != "fuzz").map(|(name, _)| folder(name));
+    for dir in crates.chain(CLIENT_PARTS.map(|part| folder("client").join(part))) {
+        for path in sources(&dir.join("src")).into_iter().filter(|path| !is_test(path)) {
             let text = fs::read_to_string(&path).unwrap();
             let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().count();
             assert!(lines <= LINES_MAX, "{} has {lines} lines: split it", short(&path));

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use cairn_client_protocol::api;
+use cairn_client_requests::claim;
 use cairn_store::name::Name;
 
 use super::value::{Epoch, Kind, Version};
-use crate::protocol::api;
-use crate::requests::claim;
 
 /// Options of [`Client::claim_with`](super::Client::claim_with).
 ///

@@ -6,20 +6,20 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_client_protocol::input::address::{self, ENDPOINT_DEFAULT};
+use cairn_client_protocol::key;
+use cairn_client_requests::connection;
+use cairn_client_requests::connection::dial::KeyConnect;
+use cairn_client_requests::deliver::Output;
 use cairn_store::name::{InvalidName, Name};
 
 use super::claim::{ClaimOptions, Claimed};
 use super::error::Error;
 use super::load::{LoadOptions, Loaded};
-use super::save::{Resolved, SaveOptions, Saved, Source};
+use super::save::{SaveOptions, Saved, Source};
 use super::segment::{Segment, SegmentSummary};
 use super::value::{Epoch, Version};
 use super::watch::Watch;
-use crate::connection;
-use crate::connection::dial::KeyConnect;
-use crate::input::address::{self, ENDPOINT_DEFAULT};
-use crate::protocol::key;
-use crate::requests::deliver::Output;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
@@ -93,11 +93,7 @@ impl Client {
         options: SaveOptions,
     ) -> Result<Saved, Error> {
         let options = options.into_inner(parse(name)?, source.into()).await?;
-        let done = match options.with_source(()) {
-            (options, Resolved::Files(source)) => self.0.save_version(options.map_source(|()| source)).await,
-            (options, Resolved::Memory(bytes)) => self.0.save_from_memory(options.map_source(|()| bytes)).await,
-        };
-        let done = done.map_err(Error::wrap)?;
+        let done = self.0.save_payload(options).await.map_err(Error::wrap)?;
         Ok(Saved { inner: done.saved, is_degraded: done.under_replicated, warnings: done.warnings })
     }
 

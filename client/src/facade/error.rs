@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use crate::protocol::api::{Code, Outcome};
-use crate::protocol::fault::Fault;
+use cairn_client_protocol::api::{Code, Outcome};
+use cairn_client_protocol::fault::Fault;
 
 /// The reason why an operation failed.
 ///
@@ -100,7 +100,7 @@ impl std::error::Error for Error {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::api;
+    use cairn_client_protocol::api;
 
     #[test]
     fn denied_socket_is_not_retryable_after_the_timeout() {

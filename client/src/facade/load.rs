@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_client_files::tree::Owner;
+use cairn_client_protocol::api;
+use cairn_client_requests::deliver::Output;
+use cairn_client_requests::load;
 use cairn_store::name::Name;
 
 use super::error::Error;
 use super::value::{Digest, Epoch, Kind, Version, node_name};
-use crate::files::tree::Owner;
-use crate::protocol::api;
-use crate::requests::deliver::Output;
-use crate::requests::load;
 
 /// Options of [`Client::load_with`](super::Client::load_with).
 ///

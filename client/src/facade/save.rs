@@ -1,9 +1,12 @@
 //! The source, the options and the result of a save.
 
 use std::collections::BTreeMap;
-use std::io::{Cursor, Read};
+use std::io::Read;
 use std::path::Path;
 
+use cairn_client_files::tree::Selection;
+use cairn_client_protocol::{api, request_id};
+use cairn_client_requests::save::{self, Payload};
 use cairn_store::archive::Policy;
 use cairn_store::name::Name;
 use cairn_store::{digest, segment};
@@ -11,9 +14,6 @@ use cairn_store::{digest, segment};
 use super::error::Error;
 use super::patch::Patch;
 use super::value::{Digest, Epoch, Version, durable_nodes};
-use crate::files::tree::Selection;
-use crate::protocol::{api, request_id};
-use crate::requests::save;
 
 /// The content to save. The path of a file or a directory converts into a source.
 #[derive(Debug)]
@@ -22,35 +22,14 @@ pub struct Source(Content);
 #[derive(Debug)]
 enum Content {
     Whole(save::Source),
-    Bytes(Resolved),
+    Bytes(Payload),
     Patch(Patch),
-}
-
-/// The content or the patch file, as a request takes it.
-#[derive(Debug)]
-pub(super) enum Resolved {
-    Files(save::Source),
-    /// Bytes that fit into a request.
-    Memory(save::InMemory),
-}
-
-impl Resolved {
-    fn of(header: Vec<u8>, data: Vec<u8>) -> Self {
-        if header.len() + data.len() > api::file::INLINE_BYTES_MAX {
-            return Self::Files(save::Source::stream(Cursor::new(header).chain(Cursor::new(data))));
-        }
-        Self::Memory(save::InMemory {
-            kind: segment::Kind::File,
-            bytes: [header, data].concat().into(),
-            spool_file: None,
-        })
-    }
 }
 
 impl Source {
     /// Creates a source from bytes in memory.
     pub fn bytes(bytes: impl Into<Vec<u8>>) -> Self {
-        Self(Content::Bytes(Resolved::of(Vec::new(), bytes.into())))
+        Self(Content::Bytes(Payload::of(Vec::new(), bytes.into())))
     }
 
     /// Creates a source that reads `reader` to its end, on a thread that may block.
@@ -70,7 +49,7 @@ impl Source {
     }
 
     /// Returns the wrapped source, as a tree if its path is a directory, and the parent of a patch.
-    async fn resolve(self) -> Result<(Resolved, Option<digest::Digest>), Error> {
+    async fn resolve(self) -> Result<(Payload, Option<digest::Digest>), Error> {
         let source = match self.0 {
             Content::Whole(save::Source::File { path, take: false }) => match tokio::fs::metadata(&path).await {
                 Ok(found) if found.is_dir() => save::Source::Tree(path),
@@ -81,10 +60,10 @@ impl Source {
             Content::Bytes(bytes) => return Ok((bytes, None)),
             Content::Patch(patch) => {
                 let (header, data, parent) = patch.into_inner()?;
-                return Ok((Resolved::of(header, data), Some(parent)));
+                return Ok((Payload::of(header, data), Some(parent)));
             }
         };
-        Ok((Resolved::Files(source), None))
+        Ok((Payload::Files(source), None))
     }
 }
 
@@ -275,7 +254,7 @@ impl SaveOptions {
         Ok(Selection { exclude, dereference: self.dereference })
     }
 
-    pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions<Resolved>, Error> {
+    pub(super) async fn into_inner(self, name: Name, source: Source) -> Result<save::SaveOptions<Payload>, Error> {
         let selection = self.selection()?;
         let base = |(name, version): (String, Option<Version>)| {
             super::client::parse(&name)

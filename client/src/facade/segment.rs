@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use cairn_client_protocol::api;
+
 use super::value::{Digest, Epoch, Kind, Version, durable_nodes, node_name, system_time};
-use crate::protocol::api;
 
 /// A segment as [`Client::list`](super::Client::list) returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,11 +5,10 @@ use std::num::ParseIntError;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use cairn_client_protocol::api::Replica;
 use cairn_store::node::NodeName;
 use cairn_store::time::WallTime;
 use cairn_store::{digest, segment};
-
-use crate::protocol::api::Replica;
 
 /// Defines a public number that wraps the type of the same name in `cairn_store::segment`.
 macro_rules! number {

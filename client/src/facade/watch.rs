@@ -2,12 +2,12 @@
 
 use std::time::SystemTime;
 
+use cairn_client_protocol::api;
+use cairn_client_requests::watch::{self, News};
 use cairn_store::meta;
 
 use super::error::Error;
 use super::value::{Epoch, Version, node_name, system_time};
-use crate::protocol::api;
-use crate::requests::watch::{self, News};
 
 /// A stream of committed changes, from [`Client::watch`](super::Client::watch).
 ///

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use cairn_client::protocol::api::{Code, Error, NodeState, Progress, Saved};
-use cairn_client::requests::save::{SaveOptions, Source};
+use cairn_client_protocol::api::{Code, Error, NodeState, Progress, Saved};
+use cairn_client_requests::save::{SaveOptions, Source};
 use cairn_store::segment::Ack;
 
 use crate::fake::{Fake, Script, name, saved};

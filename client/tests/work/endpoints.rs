@@ -1,7 +1,7 @@
 //! Tests of endpoints that cannot lead to a node.
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
+use cairn_client_requests::connection::Client;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 

@@ -1,7 +1,7 @@
 //! Tests of the interface at the crate's root. `tests/tests/manual/examples.rs` runs it against a real cluster.
 
-use cairn_client::protocol::api::{self, Code, NodeState, Progress};
 use cairn_client::{Ack, Client, Epoch, ErrorKind, LoadOptions, SaveOptions, Source};
+use cairn_client_protocol::api::{self, Code, NodeState, Progress};
 
 use crate::fake::{Fake, Script, bytes, loaded, saved};
 

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_client::protocol::api::call::{CairnJson, Call};
-use cairn_client::protocol::api::file::{Recorded, Save, ShowAttributes};
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::call::{CairnJson, Call};
+use cairn_client_protocol::api::file::{Recorded, Save, ShowAttributes};
+use cairn_client_protocol::api::{
     Cairn, ClaimRequest, Claimed, ClusterStatus, Code, Drain, Error, GlobalStatus, Health, Hello, JoinRequest,
     Joined, ListRequest, LoadRequest, Loaded, NodeInfo, NodeState, POLL, PeerInfo, PinRequest, Progress, Recovery,
     ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs, RestoreRequest, SaveRequest,
     Saved, SegmentDetail, SegmentSummary, UnpinRequest, WatchRequest, Watched,
 };
-use cairn_client::protocol::codec::{answering, json};
-use cairn_client::protocol::introduction::First;
-use cairn_client::protocol::wire::{self, Greeting, Offer, Pull, PullAnswer, Refusal, RefusalCode, Welcome};
+use cairn_client_protocol::codec::{answering, json};
+use cairn_client_protocol::introduction::First;
+use cairn_client_protocol::wire::{self, Greeting, Offer, Pull, PullAnswer, Refusal, RefusalCode, Welcome};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
 use cairn_store::disk::{SPOOL_MARK, Ticket};
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId};

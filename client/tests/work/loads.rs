@@ -5,11 +5,11 @@ use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, Error, Loaded, Outcome, Progress};
-use cairn_client::requests::deliver::Output;
-use cairn_client::requests::fetch::Range;
-use cairn_client::requests::load::LoadOptions;
+use cairn_client_protocol::api::{Code, Error, Loaded, Outcome, Progress};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::Output;
+use cairn_client_requests::fetch::Range;
+use cairn_client_requests::load::LoadOptions;
 use cairn_store::id::CopyId;
 use cairn_store::segment::Epoch;
 use uuid::Uuid;

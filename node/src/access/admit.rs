@@ -1,7 +1,7 @@
 //! Admission of connections. The decision uses only the first frame, before anything else is decoded.
 
-use cairn_client::protocol::introduction::{First, Introduction, Membership};
-use cairn_client::protocol::wire::{Greeting, Refusal, RefusalCode};
+use cairn_client_protocol::introduction::{First, Introduction, Membership};
+use cairn_client_protocol::wire::{Greeting, Refusal, RefusalCode};
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 

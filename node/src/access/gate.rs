@@ -13,9 +13,9 @@ pub mod verdict;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::api::access::AccessReport;
-use cairn_client::protocol::introduction::First;
-use cairn_client::protocol::wire::Refusal;
+use cairn_client_protocol::api::access::AccessReport;
+use cairn_client_protocol::introduction::First;
+use cairn_client_protocol::wire::Refusal;
 use cairn_store::access::Who;
 
 use self::caller::{Caller, QuotaHolder};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::fault::Cause;
-use cairn_client::protocol::wire::RefusalCode;
+use cairn_client_protocol::fault::Cause;
+use cairn_client_protocol::wire::RefusalCode;
 use cairn_store::id::NodeId;
 use cairn_store::meta::state::NODES_MAX;
 
@@ -101,7 +101,7 @@ pub fn explain(voters: usize, unreachable: &[Unreachable], moved: Option<(&str, 
 mod tests {
     use std::io;
 
-    use cairn_client::protocol::wire::Refusal;
+    use cairn_client_protocol::wire::Refusal;
 
     use super::*;
 

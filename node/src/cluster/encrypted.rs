@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use async_trait::async_trait;
-use cairn_client::protocol::tls::{self, Acceptor, KeyPair, TlsStream};
+use cairn_client_protocol::tls::{self, Acceptor, KeyPair, TlsStream};
 use cairn_store::access::PublicKey;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Empty, ReadBuf};
 use tokio_util::either::Either;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::wire::{self, Kind};
+use cairn_client_protocol::wire::{self, Kind};
 use cairn_store::record::RecordError;
 
 use crate::env::{Env, Stream};

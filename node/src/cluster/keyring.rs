@@ -6,8 +6,8 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::protocol::key::Secret;
-use cairn_client::protocol::tls::{Acceptor, KeyPair};
+use cairn_client_protocol::key::Secret;
+use cairn_client_protocol::tls::{Acceptor, KeyPair};
 use cairn_store::access::{NodeKeys, PublicKey};
 use cairn_store::id::Incarnation;
 use cairn_store::meta::State;

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::api::{CairnClient, Hello};
-use cairn_client::protocol::codec;
-use cairn_client::protocol::fault::Cause;
-use cairn_client::protocol::introduction::{First, Introduction};
-use cairn_client::protocol::tls::{KeyPair, Pin};
-use cairn_client::protocol::wire::{self, Greeting, Refusal, RefusalCode, Welcome, WireError};
+use cairn_client_protocol::api::{CairnClient, Hello};
+use cairn_client_protocol::codec;
+use cairn_client_protocol::fault::Cause;
+use cairn_client_protocol::introduction::{First, Introduction};
+use cairn_client_protocol::tls::{KeyPair, Pin};
+use cairn_client_protocol::wire::{self, Greeting, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::id::{Incarnation, NodeId};
 use cairn_store::level::Level;
 use tarpc::client::RpcError;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::upgrade::{Program, Upgrade};
-use cairn_client::protocol::api::{Error, Hello, POLL, Progress};
+use cairn_client_protocol::api::upgrade::{Program, Upgrade};
+use cairn_client_protocol::api::{Error, Hello, POLL, Progress};
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::id::{CopyId, NodeId, RequestId};
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, State};

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::access::{Denial, Who};
 use cairn_store::digest::Digest;
 use cairn_store::id::{NodeId, SegmentId};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::protocol::wire::{self, Kind, WireError};
+use cairn_client_protocol::wire::{self, Kind, WireError};
 use cairn_store::meta::snapshot::Loader;
 use cairn_store::record::bincode_options;
 use serde::Serialize;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use cairn_client::input::{path, text};
+use cairn_client_protocol::input::{path, text};
 
 use super::{ConfigError, Values};
 

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_client::input::address;
+use cairn_client_protocol::input::address;
 use toml::de::DeTable;
 
 use super::ConfigError;

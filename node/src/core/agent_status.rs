@@ -1,13 +1,13 @@
 //! Status of the failover agents on this machine. Health checks and metrics use it to report agents that cannot save.
 //!
-//! `cairnd` reads the status files ([`cairn_client::agent::status_file`]) and calls [`Agents::replace`]. Other members
+//! `cairnd` reads the status files ([`cairn_client_protocol::status_file`]) and calls [`Agents::replace`]. Other members
 //! request the status when they assess the applications.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::agent::status_file::AgentStatus;
+use cairn_client_protocol::status_file::AgentStatus;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
 use uuid::Uuid;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_client::agent::status_file::{AGENTS_MAX, AgentStatus};
-use cairn_client::protocol::api::apps::App;
+use cairn_client_protocol::api::apps::App;
+use cairn_client_protocol::status_file::{AGENTS_MAX, AgentStatus};
 use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::name::Name;
 use cairn_store::segment::Version;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::Repairs;
+use cairn_client_protocol::api::Repairs;
 use cairn_store::id::SegmentId;
 use cairn_store::meta::subset::Subset;
 use cairn_store::plan::archive::Plan;

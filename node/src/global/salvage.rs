@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::archive::key::{Key, Part, Stem, backups, folder};
 use cairn_store::archive::manifest::{MANIFEST_BYTES_MAX, Manifest};
 use cairn_store::id::ClusterId;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::connection::backoff::Backoff;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::crash_point;

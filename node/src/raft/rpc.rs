@@ -1,10 +1,10 @@
 //! The contract between members: Raft's messages, and requests to the leader or to a holder. `service::member`
 //! serves it.
 
-use cairn_client::protocol::api::access::AccessReport;
-use cairn_client::protocol::api::file::LoadDetails;
-use cairn_client::protocol::api::{Adopted, LoadRequest, Loaded, Progress};
-use cairn_client::protocol::key::Secret;
+use cairn_client_protocol::api::access::AccessReport;
+use cairn_client_protocol::api::file::LoadDetails;
+use cairn_client_protocol::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client_protocol::key::Secret;
 use cairn_store::access::Who;
 use cairn_store::archive::ObjectReceipt;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
 use super::types::LogId;
 
-pub use cairn_client::protocol::codec::context;
+pub use cairn_client_protocol::codec::context;
 
 /// Raft has stopped on the other node, which is shutting down.
 #[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
@@ -66,7 +66,7 @@ pub trait Peer {
     /// To a holder: renews the receipt of a copy that is not referenced yet.
     async fn renew(copy: CopyId, time: LogTime) -> Renewal;
     /// To any node: loads a version there, for a client that is connected to another node.
-    async fn load(request: LoadRequest) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
+    async fn load(request: LoadRequest) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error>;
     /// To any node: replies immediately.
     async fn ping();
     /// To any node: checks whether its disk has free space above the reserve (R17).
@@ -75,7 +75,7 @@ pub trait Peer {
     async fn errand(
         request: RequestId,
         errand: RemoteTask,
-    ) -> Result<Progress<Report>, cairn_client::protocol::api::Error>;
+    ) -> Result<Progress<Report>, cairn_client_protocol::api::Error>;
     /// To the node that saved a version: returns whether it is still pushing copies.
     async fn is_pushed(segment: SegmentId, version: Version) -> bool;
     /// To the leader: returns the versions that are being repaired.
@@ -85,8 +85,7 @@ pub trait Peer {
     /// To any node: reports whether it reaches global storage.
     async fn tier() -> GlobalReport;
     /// Like `load`, for a client whose rights the sender has checked. Since level 3.
-    async fn load_for(who: Who, request: LoadRequest)
-    -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
+    async fn load_for(who: Who, request: LoadRequest) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error>;
     /// To any node: returns the secrets of the cluster's keys, if the sender has proved its own key. Since level 3.
     async fn cluster_secrets() -> Vec<Secret>;
     /// To any node: reports on its keys and its callers without one. Since level 3.
@@ -98,7 +97,7 @@ pub trait Peer {
         who: Who,
         request: LoadRequest,
         details: LoadDetails,
-    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error>;
+    ) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error>;
     /// To any node: reports on itself and on the agents of its machine. Since level 4.
     async fn member_status() -> MemberStatus;
 }

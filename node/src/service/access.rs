@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::access::{
+use cairn_client_protocol::api::access::{
     Access, AccessReport, AddKey, Issued, KeyInfo, NodeAccess, RemoveKey, RenewKey, RestoreKeys, Rotate,
 };
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::key::ENDPOINTS_MAX;
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::backoff::Backoff;
+use cairn_client_protocol::key::ENDPOINTS_MAX;
 use cairn_store::access::{Grant, KeyKind, Names, PublicKey, Right};
 use cairn_store::id::{NodeId, RequestId};
 use cairn_store::level::Level;

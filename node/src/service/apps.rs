@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::api::apps::{AlarmKind, Apps, ListApps, Warning, WarningKind};
-use cairn_client::protocol::api::{Error, PAGE_MAX};
+use cairn_client_protocol::api::apps::{AlarmKind, Apps, ListApps, Warning, WarningKind};
+use cairn_client_protocol::api::{Error, PAGE_MAX};
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 use cairn_store::meta::State;

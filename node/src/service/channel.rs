@@ -1,6 +1,6 @@
 //! The requests and replies on a client's connection, within its key's share of memory.
 //!
-//! The frames are those of [`codec`](cairn_client::protocol::codec). A request takes its share before its bytes are
+//! The frames are those of [`codec`](cairn_client_protocol::codec). A request takes its share before its bytes are
 //! read, and holds it until its handler ends. The handler's task encodes the reply, which holds a share until it is
 //! written. No buffer outlives its message.
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use cairn_client::protocol::api::FRAME_BYTES_MAX;
+use cairn_client_protocol::api::FRAME_BYTES_MAX;
 use futures::stream::BoxStream;
 use futures::{Sink, Stream, StreamExt, future, stream};
 use serde::Deserialize;

@@ -1,15 +1,15 @@
 //! Passes each request of a client to its handler.
 //!
-//! Every row in the [table of requests](cairn_client::protocol::api::call) needs a `Handle`, which names the right
+//! Every row in the [table of requests](cairn_client_protocol::api::call) needs a `Handle`, which names the right
 //! that the caller must have (R19). They are in `segments`, `cluster` and `keys`.
 
 mod cluster;
 mod keys;
 mod segments;
 
-use cairn_client::protocol::api::call::{CairnJson, Call};
-use cairn_client::protocol::api::{self, Code, Error};
-use cairn_client::with_calls;
+use cairn_client_protocol::api::call::{CairnJson, Call};
+use cairn_client_protocol::api::{self, Code, Error};
+use cairn_client_protocol::with_calls;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::meta::{Outcome, Rejection, Reply, SteerRejection};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Error, GlobalOverview, GlobalStatus, TierNode};
+use cairn_client_protocol::api::{Error, GlobalOverview, GlobalStatus, TierNode};
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 use cairn_store::meta::State;

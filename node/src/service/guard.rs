@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use cairn_client::protocol::api::{Error, Outcome};
+use cairn_client_protocol::api::{Error, Outcome};
 use cairn_store::access::{Denial, Names, Right};
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;

@@ -4,9 +4,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::introduction::{self, First};
-use cairn_client::protocol::tls;
-use cairn_client::protocol::wire::{self, Kind, Refusal, RefusalCode, Welcome, WireError};
+use cairn_client_protocol::introduction::{self, First};
+use cairn_client_protocol::tls;
+use cairn_client_protocol::wire::{self, Kind, Refusal, RefusalCode, Welcome, WireError};
 use cairn_store::level::Level;
 use cairn_store::meta::state::NODES_MAX;
 use tokio::io::AsyncReadExt;

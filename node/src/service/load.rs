@@ -7,8 +7,8 @@ mod file;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::file::{Load, LoadDetails};
-use cairn_client::protocol::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
+use cairn_client_protocol::api::file::{Load, LoadDetails};
+use cairn_client_protocol::api::{self, Code, Error, LoadRequest, Loaded, POLL, Progress, Source};
 use cairn_store::access::{Names, Right, Who};
 use cairn_store::crash_point;
 use cairn_store::id::{NodeId, RequestId};

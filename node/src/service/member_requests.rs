@@ -2,10 +2,10 @@
 //!
 //! The futures of rare requests are boxed, because each request moves as many bytes as the largest has.
 
-use cairn_client::protocol::api::access::AccessReport;
-use cairn_client::protocol::api::file::LoadDetails;
-use cairn_client::protocol::api::{Adopted, LoadRequest, Loaded, Progress};
-use cairn_client::protocol::key::Secret;
+use cairn_client_protocol::api::access::AccessReport;
+use cairn_client_protocol::api::file::LoadDetails;
+use cairn_client_protocol::api::{Adopted, LoadRequest, Loaded, Progress};
+use cairn_client_protocol::key::Secret;
 use cairn_store::access::Who;
 use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::Command;
@@ -96,7 +96,7 @@ impl Peer for PeerServer {
         self,
         _: Context,
         request: LoadRequest,
-    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
+    ) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error> {
         Box::pin(self.0.load_here(request, LoadDetails::default())).await
     }
 
@@ -111,7 +111,7 @@ impl Peer for PeerServer {
         _: Context,
         request: RequestId,
         task: RemoteTask,
-    ) -> Result<Progress<Report>, cairn_client::protocol::api::Error> {
+    ) -> Result<Progress<Report>, cairn_client_protocol::api::Error> {
         Box::pin(self.0.core.remote_tasks.run(request, task)).await
     }
 
@@ -136,7 +136,7 @@ impl Peer for PeerServer {
         context: Context,
         who: Who,
         request: LoadRequest,
-    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
+    ) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error> {
         self.load_with(context, who, request, LoadDetails::default()).await
     }
 
@@ -146,7 +146,7 @@ impl Peer for PeerServer {
         who: Who,
         request: LoadRequest,
         details: LoadDetails,
-    ) -> Result<Progress<Loaded>, cairn_client::protocol::api::Error> {
+    ) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error> {
         let Service { core, caller } = self.0;
         Box::pin(Service { core, caller: caller.forwarding(who).into() }.load_here(request, details)).await
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Adopted, Adoption, Code, Error, LEFTOVERS_MAX, Loss, Recovery};
+use cairn_client_protocol::api::{Adopted, Adoption, Code, Error, LEFTOVERS_MAX, Loss, Recovery};
 use cairn_store::id::NodeId;
 use cairn_store::meta::{Command, Rejection, State};
 use futures::StreamExt;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Error, REPAIRS_MAX, Repair, RepairKind, RepairState, Repairs};
+use cairn_client_protocol::api::{Error, REPAIRS_MAX, Repair, RepairKind, RepairState, Repairs};
 use cairn_store::id::SegmentId;
 use cairn_store::meta::State;
 use cairn_store::node::NodeName;

@@ -38,10 +38,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::protocol::api::file::{self, SaveDetails};
-use cairn_client::protocol::api::{self, Code, Error, Progress, SaveRequest, Saved};
-use cairn_client::protocol::limits::{check_save, check_size};
-use cairn_client::protocol::wire::patches::Predecessor;
+use cairn_client_protocol::api::file::{self, SaveDetails};
+use cairn_client_protocol::api::{self, Code, Error, Progress, SaveRequest, Saved};
+use cairn_client_protocol::limits::{check_save, check_size};
+use cairn_client_protocol::wire::patches::Predecessor;
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::disk::{Ticket, check_write_back};

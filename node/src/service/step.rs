@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::access::Who;
 use cairn_store::id::RequestId;
 use cairn_store::meta::{Command, Rejection, Reply, Request};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::meta::State;
 use cairn_store::plan::archive::{self, Plan, Rule};
 use cairn_store::segment::{CopyState, Segment, VersionRecord};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::file::{Load, Save};
-use cairn_client::protocol::api::short::{
+use cairn_client_protocol::api::file::{Load, Save};
+use cairn_client_protocol::api::short::{
     CheckHealth, CheckRemoval, CheckStop, EndRecovery, ListNodes, ListPeers, ListRepairs, SetDrain, ShowDrain,
     ShowGlobal, ShowRecovery, ShowSegment, ShowStatus,
 };
-use cairn_client::protocol::api::upgrade::Join;
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::upgrade::Join;
+use cairn_client_protocol::api::{
     Cairn, ClaimRequest, Claimed, ClusterStatus, Drain, Error, GlobalStatus, HEALTH_DENIED, Health, Hello,
     JoinRequest, Joined, ListRequest, LoadRequest, Loaded, NodeInfo, PeerInfo, PinRequest, Progress, Recovery,
     ReleaseRequest, Removal, RemoveNodeRequest, RemoveRequest, RenewRequest, Repairs, RestoreRequest, SaveRequest,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use cairn_client::protocol::api::{Adopted, LEFTOVERS_MAX, Leftover};
+use cairn_client_protocol::api::{Adopted, LEFTOVERS_MAX, Leftover};
 use cairn_store::id::CopyId;
 
 /// The copies of former clusters on this node.

@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::disk::Toc;
 use cairn_store::id::CopyId;
 use cairn_store::patch::PatchBuilder;

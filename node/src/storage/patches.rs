@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_client::protocol::wire::patches::Predecessor;
+use cairn_client_protocol::wire::patches::Predecessor;
 use cairn_store::digest::{BLOCK_BYTES, Digest};
 use cairn_store::disk::{PatchWriter, PatchedCopy, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};

@@ -12,7 +12,7 @@ mod writer;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use cairn_client::files::tree::image::{self, MAGIC_BYTES};
+use cairn_client_files::tree::image::{self, MAGIC_BYTES};
 use cairn_store::digest::Digest;
 use cairn_store::disk::{OpenCopy, Toc};
 use cairn_store::id::CopyId;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error, Outcome, POLL, Progress};
+use cairn_client_protocol::api::{Code, Error, Outcome, POLL, Progress};
 use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use tokio::sync::watch;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::status_file::CODES;
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
+use cairn_client_protocol::status_file::CODES;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};

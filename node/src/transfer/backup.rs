@@ -1,7 +1,7 @@
 //! Sends a backup of the cluster's metadata to a client, as a sequence of records.
 
-use cairn_client::protocol::api::{Code, Error, WAIT_MAX};
-use cairn_client::protocol::wire::{AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
+use cairn_client_protocol::api::{Code, Error, WAIT_MAX};
+use cairn_client_protocol::wire::{AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::level::Level;
 use cairn_store::meta::{Backup, Phase};

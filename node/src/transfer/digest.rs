@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::protocol::wire::ranges::CHECKSUMS_MAX;
+use cairn_client_protocol::wire::ranges::CHECKSUMS_MAX;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Checksum, TableBuilder, block_count, block_len};
 use tokio::sync::watch;
 

@@ -16,8 +16,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
 use cairn_store::disk::Toc;

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairn_client::protocol::wire::ranges::Span;
+use cairn_client_protocol::wire::ranges::Span;
 use cairn_store::digest::{BLOCK_BYTES, block_len};
 use cairn_store::disk::{AlignedBuffer, Holes};
 

@@ -4,8 +4,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cairn_client::protocol::wire::WireError;
-use cairn_client::protocol::wire::ranges::{Ask, Span};
+use cairn_client_protocol::wire::WireError;
+use cairn_client_protocol::wire::ranges::{Ask, Span};
 use cairn_store::disk::Holes;
 use tokio::sync::watch;
 

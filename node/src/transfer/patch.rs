@@ -1,4 +1,4 @@
-//! Transfers a version as a patch of one that the receiver has ([`cairn_client::protocol::wire::patches`]).
+//! Transfers a version as a patch of one that the receiver has ([`cairn_client_protocol::wire::patches`]).
 //!
 //! A push and a pull differ only in their first and last frame. `PatchSource` is the sender's side of the rest, and
 //! `PatchReceiver` the receiver's. A receiver that declines the patch gets the version by another transfer.
@@ -13,9 +13,9 @@ pub(super) mod small;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_client::protocol::wire::patches::{Changes, EDITS_SENT_MAX};
-use cairn_client::protocol::wire::ranges::{Ask, HoleList};
-use cairn_client::protocol::wire::{self, WireError};
+use cairn_client_protocol::wire::patches::{Changes, EDITS_SENT_MAX};
+use cairn_client_protocol::wire::ranges::{Ask, HoleList};
+use cairn_client_protocol::wire::{self, WireError};
 use cairn_store::digest::{BlockTable, Digest, table_len};
 use cairn_store::disk::PatchedCopy;
 use cairn_store::patch::Patch;

@@ -2,11 +2,11 @@
 
 use std::io::ErrorKind;
 
-use cairn_client::protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter, SmallPatchPush};
-use cairn_client::protocol::wire::ranges::{
+use cairn_client_protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter, SmallPatchPush};
+use cairn_client_protocol::wire::ranges::{
     Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush,
 };
-use cairn_client::protocol::wire::{
+use cairn_client_protocol::wire::{
     self, AskBackup, AskWholeBackup, Frame, Kind, Pull, Push, Refusal, RefusalCode, WireError,
 };
 use cairn_store::level::Level;

@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_client::protocol::wire::ranges::{Ask, HoleList, RangePull, SmallPull, Span};
-use cairn_client::protocol::wire::{Frame, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_client_protocol::wire::ranges::{Ask, HoleList, RangePull, SmallPull, Span};
+use cairn_client_protocol::wire::{Frame, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, Mismatch, table_len};
 use cairn_store::disk::{Allocation, Holes, SmallCopy, Toc};

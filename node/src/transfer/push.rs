@@ -7,11 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::protocol::wire::patches::{Predecessor, RangePushAfter};
-use cairn_client::protocol::wire::ranges::{Ask, Checksums, HoleList, RangePush, Shortcuts};
-use cairn_client::protocol::wire::{
-    self, Frame, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError,
-};
+use cairn_client_protocol::wire::patches::{Predecessor, RangePushAfter};
+use cairn_client_protocol::wire::ranges::{Ask, Checksums, HoleList, RangePush, Shortcuts};
+use cairn_client_protocol::wire::{self, Frame, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
 use cairn_store::disk::is_unreadable;
 use cairn_store::id::{CopyId, NodeId};

@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::WireError;
-use cairn_client::protocol::wire::ranges::{Ask, Checksums, Span};
+use cairn_client_protocol::wire::WireError;
+use cairn_client_protocol::wire::ranges::{Ask, Checksums, Span};
 use cairn_store::digest::{BLOCK_BYTES, Checksum};
 use cairn_store::disk::Holes;
 use cairn_store::id::{CopyId, NodeId};

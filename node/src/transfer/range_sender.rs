@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::WireError;
-use cairn_client::protocol::wire::ranges::{Ask, check_ranges};
+use cairn_client_protocol::wire::WireError;
+use cairn_client_protocol::wire::ranges::{Ask, check_ranges};
 use cairn_store::disk::{Holes, SPARSE_BYTES_MIN};
 
 use super::Transfers;

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::patches::Predecessor;
-use cairn_client::protocol::wire::ranges::{RangePush, Shortcuts};
-use cairn_client::protocol::wire::{Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
+use cairn_client_protocol::wire::patches::Predecessor;
+use cairn_client_protocol::wire::ranges::{RangePush, Shortcuts};
+use cairn_client_protocol::wire::{Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::{BlockTable, TableBuilder, table_len};
 use cairn_store::disk::{Allocation, Toc};

@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::ranges::{Ask, Follow, Written};
-use cairn_client::protocol::wire::{PushAnswer, Refusal, RefusalCode, WireError};
+use cairn_client_protocol::wire::ranges::{Ask, Follow, Written};
+use cairn_client_protocol::wire::{PushAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::crash_point;
 use cairn_store::id::{CopyId, NodeId};
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::{Error, Progress};
+use cairn_client_protocol::api::{Error, Progress};
 use cairn_store::id::{NodeId, RequestId};
 use futures::future::OptionFuture;
 use tokio::sync::Semaphore;

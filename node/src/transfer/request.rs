@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::wire::{self, Frame, WireError};
+use cairn_client_protocol::wire::{self, Frame, WireError};
 use cairn_store::id::NodeId;
 use tokio::io::AsyncWriteExt;
 

@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::protocol::wire::patches::PatchPull;
-use cairn_client::protocol::wire::ranges::{Ask, HoleList, RangePull, SmallPull};
-use cairn_client::protocol::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
+use cairn_client_protocol::wire::patches::PatchPull;
+use cairn_client_protocol::wire::ranges::{Ask, HoleList, RangePull, SmallPull};
+use cairn_client_protocol::wire::{self, Offer, Pull, PullAnswer, Refusal, RefusalCode, WireError};
 use cairn_store::access::{Names, Right};
 use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, Digest, block_count};

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use cairn_client::protocol::wire::ranges::{HoleList, SmallPush};
-use cairn_client::protocol::wire::{self, Frame, Push, PushDone, WireError};
+use cairn_client_protocol::wire::ranges::{HoleList, SmallPush};
+use cairn_client_protocol::wire::{self, Frame, Push, PushDone, WireError};
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
 use cairn_store::disk::{Holes, SMALL_BYTES_MAX, SmallCopy};

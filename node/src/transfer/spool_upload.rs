@@ -1,4 +1,4 @@
-//! The node's side of an [upload](cairn_client::protocol::wire::upload): writes a client's file into the spool, and keeps it
+//! The node's side of an [upload](cairn_client_protocol::wire::upload): writes a client's file into the spool, and keeps it
 //! there while the client saves it.
 //!
 //! The file is no copy until a save adopts it. A failed write therefore fails only the upload, and not the node.
@@ -6,11 +6,11 @@
 use std::io;
 use std::time::Duration;
 
-use cairn_client::protocol::api::agent::NO_OWN_ROOM;
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::limits::check_size;
-use cairn_client::protocol::wire::WireError;
-use cairn_client::protocol::wire::upload::{Admission, Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client_protocol::api::agent::NO_OWN_ROOM;
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::limits::check_size;
+use cairn_client_protocol::wire::WireError;
+use cairn_client_protocol::wire::upload::{Admission, Held, Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
 use cairn_store::access::{Names, Right};
 use cairn_store::disk::{Allocation, Holes, Ticket};
 use cairn_store::id::NodeId;

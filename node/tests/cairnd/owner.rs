@@ -66,7 +66,7 @@ fn node_starts_as_the_owner_after_root_ran_init_and_recover() {
     machine.as_root(&["init"]);
     let running = machine.assert_starts();
     let endpoint = format!("unix:{}", machine.data.join("cairnd.sock").display());
-    let client = cairn_client::connection::Client::new(vec![endpoint], crate::harness::TIMEOUT);
+    let client = cairn_client_requests::connection::Client::new(vec![endpoint], crate::harness::TIMEOUT);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     wait_until("the first member", || runtime.block_on(client.nodes()).is_ok_and(|nodes| !nodes.is_empty()));
     drop(running);
@@ -80,7 +80,7 @@ fn node_starts_as_the_owner_after_root_ran_join() {
     let cluster = TempDir::new().unwrap();
     let _dev = Dev::start(cluster.path());
     let seed = nodes(cluster.path())[0]["endpoint"].as_str().unwrap().to_owned();
-    let client = cairn_client::connection::Client::new(vec![seed], crate::harness::TIMEOUT);
+    let client = cairn_client_requests::connection::Client::new(vec![seed], crate::harness::TIMEOUT);
     let invited = tokio::runtime::Runtime::new().unwrap().block_on(client.invite(Duration::from_secs(3600)));
     machine.as_root(&["join", "--token", &invited.unwrap().0.to_token(), "--set", "node.name=late"]);
     let file = machine.dir.path().join("c.toml");

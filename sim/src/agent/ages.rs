@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::agent::machine::Proof;
+use cairn_client_agent::machine::Proof;
 
 use super::ledger::Ledger;
 use crate::invariants::aged::{self, Write};

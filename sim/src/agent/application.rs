@@ -5,7 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::machine::{Ended, Order};
+use cairn_client_agent::machine::{Ended, Order};
 use rustix::process::Signal;
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::host::StagedState;
-use cairn_client::agent::machine::{Cut, Look, Open, Writer};
-use cairn_client::protocol::api::Error;
-use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client_agent::host::StagedState;
+use cairn_client_agent::machine::{Cut, Look, Open, Writer};
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;

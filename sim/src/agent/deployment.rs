@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use cairn_client::agent::driver::{AgentConfig, SaveTerms};
-use cairn_client::agent::machine::{Capture, Settings};
+use cairn_client_agent::driver::{AgentConfig, SaveTerms};
+use cairn_client_agent::machine::{Capture, Settings};
 use cairn_store::application::FellBack;
 use cairn_store::name::Name;
 use tokio::time::{Instant, sleep};

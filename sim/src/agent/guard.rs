@@ -3,9 +3,9 @@
 
 use std::rc::Rc;
 
-use cairn_client::agent::host::{Clock, GuardMessage, GuardedCommand};
-use cairn_client::agent::machine::Ended;
-use cairn_client::protocol::lease::Term;
+use cairn_client_agent::host::{Clock, GuardMessage, GuardedCommand};
+use cairn_client_agent::machine::Ended;
+use cairn_client_protocol::lease::Term;
 use cairn_store::segment::Epoch;
 use rustix::process::Signal;
 use tokio::sync::{mpsc, watch};

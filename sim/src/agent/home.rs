@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::machine::{Mark, Print};
-use cairn_client::protocol::fault::{Fault, FileFault};
+use cairn_client_agent::machine::{Mark, Print};
+use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
 
 use crate::disk::MemDisk;

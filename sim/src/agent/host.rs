@@ -5,17 +5,16 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::cut::Fingerprint;
-use cairn_client::agent::host::{Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
-use cairn_client::agent::machine::{
+use cairn_client_agent::host::{Fingerprint, Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
+use cairn_client_agent::machine::{
     Action, Cut, Event, Look, Mark, Note, Open, Order, OtherWriter, Print, Task, Topic, Writer,
 };
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Error, Loaded};
-use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::protocol::lease::Term;
-use cairn_client::requests::load::LoadOptions;
-use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome};
+use cairn_client_protocol::api::{Error, Loaded};
+use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_protocol::lease::Term;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::load::LoadOptions;
+use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome};
 use cairn_store::application::{OwnerReport, Report};
 use cairn_store::digest::Digest;
 use cairn_store::node::NodeName;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use cairn_client::agent::machine::{Exit, Held, Mark, Origin, Task};
+use cairn_client_agent::machine::{Exit, Held, Mark, Origin, Task};
 use cairn_store::application::Application;
 use cairn_store::digest::Digest;
 use cairn_store::meta::{Change, State};

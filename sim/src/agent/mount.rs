@@ -2,8 +2,8 @@
 
 use std::cell::RefCell;
 
-use cairn_client::agent::host::StateMount;
-use cairn_client::protocol::fault::Fault;
+use cairn_client_agent::host::StateMount;
+use cairn_client_protocol::fault::Fault;
 use tokio::sync::watch;
 
 use super::host::SimHost;

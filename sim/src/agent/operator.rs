@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Outcome;
+use cairn_client_protocol::api::Outcome;
+use cairn_client_requests::connection::Client;
 use cairn_store::node::NodeName;
 use cairn_store::steering::{Placement, Rule};
 use tokio::time::{sleep, timeout};

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::driver::{self, Orders};
-use cairn_client::agent::machine::Order;
+use cairn_client_agent::driver::{self, Orders};
+use cairn_client_agent::machine::Order;
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::file::{INLINE_BYTES_MAX, Load};
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::file::{INLINE_BYTES_MAX, Load};
+use cairn_client_protocol::api::{
     ClaimRequest, Code, Error, LoadRequest, Loaded, PinRequest, Progress, ReleaseRequest, RemoveRequest, Saved,
     UnpinRequest,
 };
-use cairn_client::protocol::fault::Fault;
-use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome};
+use cairn_client_protocol::fault::Fault;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome};
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::disk::Ticket;

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::Code;
-use cairn_client::requests::save::InMemory;
+use cairn_client_protocol::api::Code;
+use cairn_client_requests::save::InMemory;
 use cairn_store::digest::Digest;
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::meta::State;

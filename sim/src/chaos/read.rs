@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::segment::{Segment, Version, VersionRecord};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 use cairn_store::meta::State;
 use cairn_store::node::NodeName;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::WatchRequest;
-use cairn_client::requests::save::InMemory;
+use cairn_client_protocol::api::WatchRequest;
+use cairn_client_requests::save::InMemory;
 use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use cairn_client::protocol::api::{Loaded, Saved};
+use cairn_client_protocol::api::{Loaded, Saved};
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;

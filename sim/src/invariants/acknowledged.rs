@@ -1,6 +1,6 @@
 //! A: an acknowledged version loads bit for bit, as long as one holder or its object in global storage survives.
 
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;

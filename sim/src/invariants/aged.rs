@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::machine::Proof;
+use cairn_client_agent::machine::Proof;
 
 /// A step of the state, and the time at which its write has completed.
 pub type Write = (u64, Duration);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 use cairn_store::id::RequestId;
 use cairn_store::node::NodeName;
 

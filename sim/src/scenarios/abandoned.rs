@@ -2,7 +2,7 @@
 //! down, and its copies count again.
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::meta::Command;
 use cairn_store::plan::drain::{Tie, ties};

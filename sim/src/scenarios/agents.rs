@@ -7,7 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client::agent::machine::Order;
+use cairn_client_agent::machine::Order;
 use futures::future::join_all;
 use rustix::process::Signal;
 use tokio::time::sleep;

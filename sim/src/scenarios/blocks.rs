@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::Saved;
+use cairn_client_protocol::api::Saved;
 use cairn_store::digest::BLOCK_BYTES;
 use tokio::time::sleep;
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use cairn_node::support::jobs::Meter;
 use cairn_node::transfer::fetch::register::fetch_copy;
 use futures::future::join_all;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::Saved;
-use cairn_client::protocol::api::file::Save;
+use cairn_client_protocol::api::Saved;
+use cairn_client_protocol::api::file::Save;
 use cairn_store::digest::{BLOCK_BYTES, Digest};
 use cairn_store::patch::{Edit, PatchBuilder};
 use cairn_store::segment::{Ack, Segment};

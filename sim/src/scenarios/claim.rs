@@ -1,7 +1,7 @@
 //! The owner crashes and another node claims the segment. When the old owner returns, its save is refused.
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 
 use crate::cluster::Cluster;
 
@@ -20,7 +20,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     // Only two nodes are up, so the new owner can have only one replica.
     let second = cluster.rng.bytes(200_000);
     let request = cluster.save_request("job/state")?;
-    let request = cairn_client::protocol::api::SaveRequest { replicas: 1, ..request };
+    let request = cairn_client_protocol::api::SaveRequest { replicas: 1, ..request };
     let taken_over = cluster.save_with(successor, &request, &second).await??;
     ensure!(taken_over.version == saved.version.next(), "{taken_over:?}");
 

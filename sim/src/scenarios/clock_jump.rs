@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use cairn_store::meta::state::COMMIT_WINDOW;
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 //! records the corruption.
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::{Code, SaveRequest};
+use cairn_client_protocol::api::{Code, SaveRequest};
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::id::CopyId;
 use cairn_store::segment::CopyState;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::{Code, Error, Outcome, SaveRequest, Saved};
+use cairn_client_protocol::api::{Code, Error, Outcome, SaveRequest, Saved};
 use cairn_store::archive::Policy;
 use cairn_store::archive::key::Stem;
 use cairn_store::digest::{BLOCK_BYTES, Digest};

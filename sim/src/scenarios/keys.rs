@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::{Code, SaveRequest};
+use cairn_client_protocol::api::{Code, SaveRequest};
 use cairn_store::access::{Right, Rights, Who};
 use cairn_store::disk::Ticket;
 use cairn_store::meta::State;

@@ -1,7 +1,7 @@
 //! A few large entries make every node purge its log, long before their number would.
 
 use anyhow::ensure;
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use cairn_node::node::RaftTimes;
 use tokio::time::{Duration, sleep};
 

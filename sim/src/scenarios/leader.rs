@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;

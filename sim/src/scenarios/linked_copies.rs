@@ -2,7 +2,7 @@
 //! the holder's other copy stays under the oracle's checks.
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::segment::Version;
 

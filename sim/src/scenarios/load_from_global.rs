@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::{Code, LoadRequest, Loaded, SaveRequest};
+use cairn_client_protocol::api::{Code, LoadRequest, Loaded, SaveRequest};
 use cairn_store::archive::Policy;
 use cairn_store::archive::key::{Part as ObjectPart, Stem};
 use cairn_store::digest::BLOCK_BYTES;

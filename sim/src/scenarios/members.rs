@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
+use cairn_client_requests::connection::Client;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 

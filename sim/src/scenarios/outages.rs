@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::machine::Order;
+use cairn_client_agent::machine::Order;
 use rustix::process::Signal;
 use tokio::time::sleep;
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::{Adoption, Recovery, SaveRequest};
+use cairn_client_protocol::api::{Adoption, Recovery, SaveRequest};
 use cairn_store::id::NodeId;
 use cairn_store::meta::{Backup, Phase, State};
 use cairn_store::name::Name;

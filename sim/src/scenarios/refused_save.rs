@@ -2,7 +2,7 @@
 //! restarted, and stays refused: the refusal reported that it had no effect (R6).
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::{Code, Outcome};
+use cairn_client_protocol::api::{Code, Outcome};
 
 use crate::cluster::Cluster;
 

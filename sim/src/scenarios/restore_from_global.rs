@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use cairn_client::connection::dial::dial;
-use cairn_client::protocol::api::{Code, LoadRequest, SaveRequest};
-use cairn_client::protocol::wire::{self, AskBackup, BackupAnswer, BackupOf, Kind};
+use cairn_client_protocol::api::{Code, LoadRequest, SaveRequest};
+use cairn_client_protocol::wire::{self, AskBackup, BackupAnswer, BackupOf, Kind};
+use cairn_client_requests::connection::dial::dial;
 use cairn_store::archive::Policy;
 use cairn_store::archive::key::Key;
 use cairn_store::id::ClusterId;

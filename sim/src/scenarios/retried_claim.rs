@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use cairn_client::protocol::api::{Code, LoadRequest, Outcome, SaveRequest};
+use cairn_client_protocol::api::{Code, LoadRequest, Outcome, SaveRequest};
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;

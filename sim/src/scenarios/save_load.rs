@@ -1,7 +1,7 @@
 //! A segment that was saved on one node loads on another, whatever its size and its holes.
 
 use anyhow::ensure;
-use cairn_client::protocol::api::LoadRequest;
+use cairn_client_protocol::api::LoadRequest;
 use cairn_store::digest::BLOCK_BYTES;
 
 use crate::cluster::Cluster;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use cairn_client::protocol::api::file::{Inline, Save};
-use cairn_client::protocol::api::{Code, Error, Saved};
+use cairn_client_protocol::api::file::{Inline, Save};
+use cairn_client_protocol::api::{Code, Error, Saved};
 use cairn_store::patch::PAGE_BYTES;
 use cairn_store::segment::Ack;
 use tokio::time::{Instant, sleep};

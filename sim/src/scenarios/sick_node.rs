@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::file::Save;
+use cairn_client_protocol::api::file::Save;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::SaveRequest;
+use cairn_client_protocol::api::SaveRequest;
 use cairn_store::meta::state::{COMMIT_WINDOW, REGISTRATION_TTL};
 use cairn_store::time::LogTime;
 use tokio::time::sleep;

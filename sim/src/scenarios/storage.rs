@@ -1,14 +1,15 @@
 //! Storage-only nodes hold copies, but cannot load, save or claim.
 
-use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::{ClaimRequest, Code};
 use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use cairn_client_protocol::api::{ClaimRequest, Code};
 
 use crate::cluster::Cluster;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let bytes = cluster.rng.bytes(123_456);
-    let request = cairn_client::protocol::api::SaveRequest { replicas: 3, ..cluster.save_request("job/state")? };
+    let request = cairn_client_protocol::api::SaveRequest { replicas: 3, ..cluster.save_request("job/state")? };
     let saved = cluster.save_with("n1", &request, &bytes).await??;
     let mut holders: Vec<&str> = saved.replicas.iter().map(|r| r.node.as_str()).collect();
     holders.sort_unstable();

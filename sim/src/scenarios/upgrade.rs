@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 use cairn_store::level::Level;
 use tokio::time::sleep;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::upgrade::{Admitted, Join};
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::upgrade::{Admitted, Join};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_requests::connection::Client;
 use cairn_node::cluster::identity::Identity;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::env::{Env, Objects};

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::key::{Key, Secret};
-use cairn_client::protocol::tls::KeyPair;
+use cairn_client_protocol::key::{Key, Secret};
+use cairn_client_protocol::tls::KeyPair;
 use cairn_node::cluster::keyring::{Keyring, Keys};
 use cairn_node::core::Core;
 use cairn_node::core::agent_status::Statuses;

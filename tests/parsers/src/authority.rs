@@ -1,6 +1,6 @@
 //! Fuzz target for the HTTP/2 frames of a kubelet.
 
-use cairn_client::protocol::authority::copy_replacing;
+use cairn_client_kubernetes::authority::copy_replacing;
 use futures::FutureExt;
 
 use crate::named;

@@ -4,18 +4,18 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::protocol::api::access::{
+use cairn_client_protocol::api::access::{
     Access, AccessReport, AddKey, Close, IsClosed, Issued, KeyInfo, NodeAccess, RemoveKey, RenewKey, RestoreKeys,
     Rotate, ShowAccess,
 };
-use cairn_client::protocol::api::call::{CairnJsonRequest, CairnJsonResponse, Call};
-use cairn_client::protocol::api::upgrade::Join;
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::call::{CairnJsonRequest, CairnJsonResponse, Call};
+use cairn_client_protocol::api::upgrade::Join;
+use cairn_client_protocol::api::{
     self, CairnRequest, CairnResponse, Code, Error, FRAME_BYTES_MAX, JoinRequest, LoadRequest, Progress, SaveRequest,
     WatchRequest,
 };
-use cairn_client::protocol::codec;
-use cairn_client::protocol::key::Secret;
+use cairn_client_protocol::codec;
+use cairn_client_protocol::key::Secret;
 use cairn_node::raft::message::{AppendRequest, VoteRequest};
 use cairn_node::raft::rpc::{self, NotNow, PeerRequest, PeerResponse, Stopped};
 use cairn_node::raft::types::Vote;
@@ -73,7 +73,7 @@ fn document(value: &Value) {
             $(call::<api::$($request)::+>(value);)*
         };
     }
-    cairn_client::with_calls!(each);
+    cairn_client_protocol::with_calls!(each);
 }
 
 fn assert_json_round_trip<T: Serialize + DeserializeOwned>(value: &Value) {

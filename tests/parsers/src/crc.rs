@@ -1,6 +1,6 @@
 //! Corrects the checksums in fuzzed input. A fuzzer cannot guess them, but an attacker can compute them.
 
-use cairn_client::protocol::wire;
+use cairn_client_protocol::wire;
 use cairn_store::record;
 use codeq::config::{CodeqConfig, Crc32fast};
 

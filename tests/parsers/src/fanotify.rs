@@ -1,6 +1,6 @@
 //! The kernel's events about the files below an agent's mount.
 
-use cairn_client::agent::cut::noticed_names;
+use cairn_client_cut::noticed_names;
 
 use crate::named;
 

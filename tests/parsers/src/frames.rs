@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bincode::Options;
-use cairn_client::protocol::introduction::{self, First, Introduction};
-use cairn_client::protocol::wire::patches::{
+use cairn_client_protocol::introduction::{self, First, Introduction};
+use cairn_client_protocol::wire::patches::{
     Changes, PatchAnswer, PatchPull, PatchPush, Predecessor, RangePushAfter, SmallPatchPush,
 };
-use cairn_client::protocol::wire::ranges::{
+use cairn_client_protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, Shortcuts, SmallPull, SmallPush, Span,
     Written, check_ranges,
 };
-use cairn_client::protocol::wire::upload::{Admission, Held, Upload, UploadAnswer, UploadDone, UploadEnd};
-use cairn_client::protocol::wire::{
+use cairn_client_protocol::wire::upload::{Admission, Held, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client_protocol::wire::{
     self, AskBackup, BODY_BYTES_MAX, BackupAnswer, BackupOf, Frame, Greeting, HEADER_BYTES, Header, Kind, Offer,
     Pull, PullAnswer, Push, PushAnswer, PushDone, Refusal, RefusalCode, Sealed, Welcome,
 };

@@ -1,6 +1,6 @@
 //! Fuzz target for key files and tokens.
 
-use cairn_client::protocol::key::{Key, Secret};
+use cairn_client_protocol::key::{Key, Secret};
 use cairn_store::access::PublicKey;
 
 use crate::named;

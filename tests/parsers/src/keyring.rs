@@ -1,6 +1,6 @@
 //! Fuzz target for a node's secret keys, the file `keyring`.
 
-use cairn_client::protocol::key::Secret;
+use cairn_client_protocol::key::Secret;
 use cairn_node::cluster::keyring::{KEYRING_KIND, Keyring, Keys};
 use cairn_store::access::PublicKey;
 use cairn_store::id::Incarnation;

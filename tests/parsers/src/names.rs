@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 use std::path::{Component, Path};
 use std::str::FromStr;
 
-use cairn_client::protocol::request_id;
+use cairn_client_protocol::request_id;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, RequestId, SegmentId};
 use cairn_store::name::Name;

@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 
-use cairn_client::files::sqlite::{JOURNAL_MAGIC, LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN, LogPosition, fold};
+use cairn_client_cut::fold::{LogPosition, fold};
+use cairn_client_files::sqlite::{JOURNAL_MAGIC, LOG_MAGIC_BIG_ENDIAN, LOG_MAGIC_LITTLE_ENDIAN};
 
 use crate::{named, scratch};
 

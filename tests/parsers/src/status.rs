@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::status_file::{AgentStatus, CODES, FILE_BYTES, REASON_BYTES_MAX};
+use cairn_client_protocol::status_file::{AgentStatus, CODES, FILE_BYTES, REASON_BYTES_MAX};
 use cairn_store::time::WallTime;
 
 use crate::named;

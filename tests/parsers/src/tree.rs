@@ -7,8 +7,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use cairn_client::agent::cut::write_image;
-use cairn_client::files::tree::{Owner, image, pack, unpack};
+use cairn_client_cut::write_image;
+use cairn_client_files::tree::{Owner, image, pack, unpack};
 use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 

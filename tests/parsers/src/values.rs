@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::input::{address, duration, path, secret, size, text, time};
+use cairn_client_protocol::input::{address, duration, path, secret, size, text, time};
 use cairn_store::time::WallTime;
 
 use crate::named;

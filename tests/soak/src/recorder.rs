@@ -92,7 +92,7 @@ impl Book {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_client::protocol::request_id;
+    use cairn_client_protocol::request_id;
 
     #[test]
     fn replies_to_calls_that_overlap_a_freeze_are_ignored() {

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cairn_client::connection::Client;
+use cairn_client_requests::connection::Client;
 use cairn_store::node::{NodeName, Role};
 use rustix::process::{Pid, Signal, kill_process};
 

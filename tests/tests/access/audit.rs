@@ -1,9 +1,9 @@
 //! With `log.audit`, a node logs each change and each refusal with its caller.
 
-use cairn_client::protocol::api::file::Save;
-use cairn_client::protocol::api::{Code, SaveRequest};
-use cairn_client::protocol::request_id;
-use cairn_client::protocol::tls::KeyPair;
+use cairn_client_protocol::api::file::Save;
+use cairn_client_protocol::api::{Code, SaveRequest};
+use cairn_client_protocol::request_id;
+use cairn_client_protocol::tls::KeyPair;
 use cairn_store::segment::{Ack, Kind};
 use cairn_tests::Cluster;
 use cairn_tests::wait::until;

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use cairn_client::protocol::key::Key;
-use cairn_client::protocol::tls::KeyPair;
-use cairn_client::protocol::wire::PullAnswer;
+use cairn_client_protocol::key::Key;
+use cairn_client_protocol::tls::KeyPair;
+use cairn_client_protocol::wire::PullAnswer;
 use cairn_tests::wait::until;
 use cairn_tests::{files, ports};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use cairn_client::protocol::key::KEY_VARIABLE;
-use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
+use cairn_client_protocol::key::KEY_VARIABLE;
+use cairn_client_protocol::key::local::RUNTIME_VARIABLE;
 use cairn_tests::wait::until;
 use cairn_tests::{Run, bins, ports, run, tied};
 use tempfile::TempDir;

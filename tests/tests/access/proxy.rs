@@ -4,8 +4,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use cairn_client::protocol::key::Secret;
-use cairn_client::protocol::tls::{self, Acceptor, KeyPair};
+use cairn_client_protocol::key::Secret;
+use cairn_client_protocol::tls::{self, Acceptor, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};

@@ -4,11 +4,11 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-use cairn_client::connection::Client;
-use cairn_client::connection::dial::{Connect, DialError};
-use cairn_client::protocol::introduction::{First, Introduction};
-use cairn_client::protocol::key::{Key, Secret};
-use cairn_client::protocol::wire::{self, PullAnswer, Welcome};
+use cairn_client_protocol::introduction::{First, Introduction};
+use cairn_client_protocol::key::{Key, Secret};
+use cairn_client_protocol::wire::{self, PullAnswer, Welcome};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::connection::dial::{Connect, DialError};
 use cairn_store::level::Level;
 use cairn_tests::wait::{WAIT_TIMEOUT, until};
 use cairn_tests::{Cluster, Run, bins};

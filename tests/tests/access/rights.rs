@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::agent::status_file::StatusFile;
-use cairn_client::protocol::wire::{BackupAnswer, PullAnswer};
+use cairn_client_protocol::status_file::StatusFile;
+use cairn_client_protocol::wire::{BackupAnswer, PullAnswer};
 use cairn_store::access::Right;
 use cairn_tests::follower::Follower;
 use cairn_tests::wait::until;

@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use cairn_client::protocol::key::KEY_VARIABLE;
-use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
+use cairn_client_protocol::key::KEY_VARIABLE;
+use cairn_client_protocol::key::local::RUNTIME_VARIABLE;
 use cairn_tests::cluster::gone;
 use cairn_tests::wait::until;
 use cairn_tests::{Run, bins, ports, run, skipped, tied};

@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use cairn_client::connection::dial::{Connect, Stream};
-use cairn_client::protocol::api::call::CairnJsonClient;
-use cairn_client::protocol::codec;
-use cairn_client::protocol::introduction::{First, Introduction};
-use cairn_client::protocol::wire::{self, RefusalCode, Welcome};
+use cairn_client_protocol::api::call::CairnJsonClient;
+use cairn_client_protocol::codec;
+use cairn_client_protocol::introduction::{First, Introduction};
+use cairn_client_protocol::wire::{self, RefusalCode, Welcome};
+use cairn_client_requests::connection::dial::{Connect, Stream};
 use cairn_tests::wait::until;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,11 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::process::Stdio;
 
-use cairn_client::connection::dial::{Connect, Stream};
-use cairn_client::protocol::introduction::{First, Introduction};
-use cairn_client::protocol::wire::ranges::{Ask, HoleList};
-use cairn_client::protocol::wire::upload::{Admission, Upload, UploadAnswer, UploadDone, UploadEnd};
-use cairn_client::protocol::wire::{self, Welcome};
+use cairn_client_protocol::introduction::{First, Introduction};
+use cairn_client_protocol::wire::ranges::{Ask, HoleList};
+use cairn_client_protocol::wire::upload::{Admission, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client_protocol::wire::{self, Welcome};
+use cairn_client_requests::connection::dial::{Connect, Stream};
 use cairn_store::digest::Digest;
 use cairn_store::segment::SIZE_MAX;
 use cairn_tests::confined::Namespace;

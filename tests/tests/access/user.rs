@@ -8,11 +8,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::connection::dial::{self, Connect, DialError, KeyConnect, Stream};
-use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
-use cairn_client::protocol::key::{KEY_VARIABLE, Key};
-use cairn_client::protocol::wire::{self, Body, Pull, Refusal, RefusalCode};
+use cairn_client_protocol::key::local::RUNTIME_VARIABLE;
+use cairn_client_protocol::key::{KEY_VARIABLE, Key};
+use cairn_client_protocol::wire::{self, Body, Pull, Refusal, RefusalCode};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::connection::dial::{self, Connect, DialError, KeyConnect, Stream};
 use cairn_store::id::{CopyId, RequestId};
 use cairn_tests::wait::WAIT_TIMEOUT;
 use cairn_tests::{Run, files, run};

@@ -259,7 +259,7 @@ fn large_quiet_directory_is_cut_without_a_walk_and_no_change_is_missed() {
     let app = App::new("quiet", SMALL);
     (0..1100).for_each(|number| fs::write(app.state.join(format!("closed-{number}")), "").unwrap());
     let mut command = app.command(app.cairn(), &NO_LIMIT, r#"eval "$WRITER""#);
-    command.env("CAIRN_LOG", "cairn::agent=debug");
+    command.env("CAIRN_LOG", "cairn_client_host=debug");
     let agent = Agent::start(command);
     until("a pause needs no walk", || lines_with(&agent, "needed no walk").pop());
     app.until_whole_cuts(&agent, 2);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use cairn_client::agent::status_file::{AgentStatus, StatusFile};
+use cairn_client_protocol::status_file::{AgentStatus, StatusFile};
 use cairn_store::time::WallTime;
 use cairn_tests::probe::{sample, until_status};
 use cairn_tests::wait::until;

@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use cairn_client::protocol::introduction::{First, Introduction};
-use cairn_client::protocol::wire::ranges::{Ask, Follow, HoleList, RangePull, RangePush, Shortcuts};
-use cairn_client::protocol::wire::{
+use cairn_client_protocol::introduction::{First, Introduction};
+use cairn_client_protocol::wire::ranges::{Ask, Follow, HoleList, RangePull, RangePush, Shortcuts};
+use cairn_client_protocol::wire::{
     self, BODY_BYTES_MAX, Frame, Greeting, HEADER_BYTES, Header, Kind, Pull, PullAnswer, Push, PushAnswer, PushDone,
     RefusalCode, Sealed, Welcome,
 };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
+use cairn_client_requests::connection::Client;
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, files, prepared};
 use rustix::process::Signal;

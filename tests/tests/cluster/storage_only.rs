@@ -3,11 +3,11 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Code;
-use cairn_client::protocol::fault::Fault;
-use cairn_client::requests::load::LoadOptions;
-use cairn_client::requests::save::{SaveOptions, Source};
+use cairn_client_protocol::api::Code;
+use cairn_client_protocol::fault::Fault;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::load::LoadOptions;
+use cairn_client_requests::save::{SaveOptions, Source};
 use cairn_tests::{Cluster, Run, Shared, files};
 use serde_json::Value;
 

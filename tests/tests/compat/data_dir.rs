@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairn_client::files::tree::{pack, unpack};
+use cairn_client_files::tree::{pack, unpack};
 use cairn_tests::cluster::gone;
 use cairn_tests::released::{RELEASES, Release};
 use cairn_tests::wait::until;

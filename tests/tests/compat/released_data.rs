@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::Mutex;
 
-use cairn_client::files::tree::{pack, unpack};
+use cairn_client_files::tree::{pack, unpack};
 use cairn_store::level::Level;
 use cairn_tests::released::Release;
 use cairn_tests::store::{self, Tiered};

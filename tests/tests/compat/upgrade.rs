@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_client::protocol::api::call::CairnJsonClient;
-use cairn_client::protocol::codec;
-use cairn_client::protocol::introduction::{First, Introduction};
-use cairn_client::protocol::wire::{self, Welcome};
+use cairn_client_protocol::api::call::CairnJsonClient;
+use cairn_client_protocol::codec;
+use cairn_client_protocol::introduction::{First, Introduction};
+use cairn_client_protocol::wire::{self, Welcome};
 use cairn_store::level::Level;
 use cairn_store::meta::backup::BACKUP_KIND;
 use cairn_store::record;

@@ -5,9 +5,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::dial::SocketConnect;
-use cairn_client::protocol::wire::ranges::SPAN_SKIPPED_BYTES;
-use cairn_client::requests::fetch::{Fetch, Wanted};
+use cairn_client_protocol::wire::ranges::SPAN_SKIPPED_BYTES;
+use cairn_client_requests::connection::dial::SocketConnect;
+use cairn_client_requests::fetch::{Fetch, Wanted};
 use cairn_store::disk::Holes;
 use cairn_store::id::RequestId;
 use cairn_tests::files::BLOCK;

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_client::files::tree::image;
+use cairn_client_files::tree::image;
 use cairn_tests::files::{self, BLOCK};
 use cairn_tests::images::{assert_tar_of, directory, save_image};
 use cairn_tests::wait::until;

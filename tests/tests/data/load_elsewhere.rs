@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::requests::deliver::Output;
-use cairn_client::requests::fetch::Range;
-use cairn_client::requests::load::LoadOptions;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::Output;
+use cairn_client_requests::fetch::Range;
+use cairn_client_requests::load::LoadOptions;
 use cairn_tests::{Cluster, Run, Shared, files};
 use serde_json::Value;
 

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_client::requests::standby::Standby;
-use cairn_client::{Client, ErrorKind, LoadOptions, Patch, SaveOptions, Source, connection};
+use cairn_client::{Client, ErrorKind, LoadOptions, Patch, SaveOptions, Source};
+use cairn_client_requests::connection;
+use cairn_client_requests::standby::Standby;
 use cairn_tests::files::{self, BLOCK};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, prepared, store};

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, Progress, SaveRequest, Saved};
-use cairn_client::protocol::fault::Fault;
-use cairn_client::protocol::request_id;
-use cairn_client::requests::save::{SaveOptions, Source};
-use cairn_client::requests::spool::Spooled;
+use cairn_client_protocol::api::{Code, Progress, SaveRequest, Saved};
+use cairn_client_protocol::fault::Fault;
+use cairn_client_protocol::request_id;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{SaveOptions, Source};
+use cairn_client_requests::spool::Spooled;
 use cairn_store::segment::{Ack, Kind};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, NodeProcess, Run, Shared, bins, files};
@@ -98,7 +98,7 @@ async fn file_written_directly_into_the_spool_becomes_the_owners_copy() {
 }
 
 /// Requests a save of the spool file `file` from the client's node, without checking which spool contains it.
-async fn request_save(client: &Client, name: &str, file: &str) -> Result<Saved, cairn_client::protocol::api::Error> {
+async fn request_save(client: &Client, name: &str, file: &str) -> Result<Saved, cairn_client_protocol::api::Error> {
     let request = SaveRequest {
         request: request_id::new_id(),
         wait: Duration::from_secs(30),
@@ -114,7 +114,7 @@ async fn request_save(client: &Client, name: &str, file: &str) -> Result<Saved, 
         archive: None,
     };
     loop {
-        let ask = |rpc: cairn_client::protocol::api::CairnClient, context| {
+        let ask = |rpc: cairn_client_protocol::api::CairnClient, context| {
             let request = request.clone();
             async move { rpc.save(context, request).await }
         };

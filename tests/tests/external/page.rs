@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::status_file::{AgentStatus, Evidence, StatusFile};
+use cairn_client_protocol::status_file::{AgentStatus, Evidence, StatusFile};
 use cairn_store::time::WallTime;
 use cairn_tests::browser::Browser;
 use cairn_tests::lines::{cairn, save};

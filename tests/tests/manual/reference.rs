@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
 use cairn_tests::{Run, bins, released};
 
 const REFERENCE: &str = include_str!("../../../docs/cli.md");

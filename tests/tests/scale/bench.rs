@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use cairn_client::protocol::key::{Key, Secret};
+use cairn_client_protocol::key::{Key, Secret};
 use cairn_store::access::PublicKey;
 use cairn_tests::cluster::gone;
 use cairn_tests::wait::until;

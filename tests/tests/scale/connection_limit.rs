@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use cairn_client::protocol::wire::{self, Greeting, HEADER_BYTES, Header, RefusalCode, Welcome};
+use cairn_client_protocol::wire::{self, Greeting, HEADER_BYTES, Header, RefusalCode, Welcome};
 use cairn_tests::run::{self, peak_kib};
 use cairn_tests::wait::{WAIT_TIMEOUT, until};
 use cairn_tests::{Run, files, prepared};

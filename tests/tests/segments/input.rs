@@ -1,4 +1,4 @@
-//! Input as people type it reaches the parsers of `cairn_client::input`, whose own tests list the forms. Input past a
+//! Input as people type it reaches the parsers of `cairn_client_protocol::input`, whose own tests list the forms. Input past a
 //! limit is refused before any work, and escape codes never reach a terminal.
 
 use std::fs::{self, File};

@@ -9,15 +9,22 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use cairn_client_bench::BenchCommand;
+use cairn_client_guard::args::{GuardArgs, WardArgs};
+use cairn_client_host::DatabaseArgs;
+use cairn_client_host::args::RunArgs;
+use cairn_client_host::managed::args::{AttendArgs, OrderArgs};
+#[cfg(feature = "kubernetes")]
+use cairn_client_kubernetes::args::KubernetesCommand;
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::{Format, Output};
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::values::{path, path_warnings, readings};
 use clap::builder::{Resettable, StyledStr};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
-use crate::agent::DatabaseArgs;
-use crate::agent::args::{GuardArgs, RunArgs, WardArgs};
-use crate::agent::managed::args::{AttendArgs, OrderArgs};
-use crate::bench::BenchCommand;
 use crate::commands::access::args::{AccessCommand, KeyCommand};
 use crate::commands::apps::AppsArgs;
 use crate::commands::cluster::ClusterCommand;
@@ -30,12 +37,6 @@ use crate::commands::save::args::SaveArgs;
 use crate::commands::segments::args::{
     FollowArgs, HistoryArgs, LoadArgs, LsArgs, NamesArgs, PinArgs, RmArgs, UnpinArgs, WatchArgs,
 };
-use crate::globals::Globals;
-#[cfg(feature = "kubernetes")]
-use crate::kubernetes::args::KubernetesCommand;
-use crate::terminal::output::{Format, Output};
-use crate::terminal::report::Report;
-use crate::values::{path, path_warnings, readings};
 
 /// Replicate application checkpoints across nodes and restore them after a failure.
 #[derive(Debug, Parser)]

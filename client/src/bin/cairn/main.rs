@@ -1,30 +1,25 @@
 //! `cairn`, the command-line client.
 //!
-//! - `args`: the tree of commands, and its parser; `globals`: the options of every command; `values`: shared parsers;
-//! - `commands`: the commands, by subject; `agent`: `cairn run`; `bench`: `cairn bench`;
-//! - `serve`: runs the commands of the Python package;
-//! - `kubernetes`: the programs of the Helm chart, with the cargo feature of that name;
-//! - `terminal`: results, errors, progress and questions;
-//! - `destination`: checks output paths; `programs`: locates `cairnd` and other executables.
+//! - `args`: the tree of commands, and its parser; `commands`: the commands, by subject;
+//! - `serve`: runs the commands of the Python package.
+//!
+//! The crates `host`, `bench` and `kubernetes` have `cairn run`, `cairn bench` and the programs of the Helm chart.
 
-mod agent;
 mod args;
-mod bench;
 mod commands;
-mod destination;
-mod globals;
-#[cfg(feature = "kubernetes")]
-mod kubernetes;
-mod programs;
 mod serve;
-mod terminal;
-mod values;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Outcome;
+#[cfg(feature = "kubernetes")]
+use cairn_client_kubernetes::args::KubernetesCommand;
+use cairn_client_protocol::api::Outcome;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::interruptions::Interruptions;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::waiting::Waiting;
 use clap::CommandFactory;
 
 use crate::args::{Args, Command};
@@ -40,12 +35,6 @@ use crate::commands::save::node::NodeCache;
 use crate::commands::save::spool;
 use crate::commands::segments::{follow, load, ls, pin, rm, show, watch};
 use crate::commands::{access, apps, cluster, completions, global, man, nodes, orders, recovery, save};
-#[cfg(feature = "kubernetes")]
-use crate::kubernetes::args::KubernetesCommand;
-use crate::terminal::interruptions::Interruptions;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use crate::terminal::waiting::Waiting;
 
 /// Time that blocking tasks get to clean up after an interruption.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,21 +46,21 @@ fn main() -> ExitCode {
     };
     let args = match args.command {
         // These helper processes must run without the async runtime.
-        Command::Guard(guard) => return agent::guard(guard),
-        Command::Ward(ward) => return agent::become_ward(ward),
-        Command::Flush => return agent::flush(),
+        Command::Guard(guard) => return cairn_client_guard::process::run(guard),
+        Command::Ward(ward) => return cairn_client_guard::process::become_ward(ward),
+        Command::Flush => return cairn_client_mount::flusher::run(),
         Command::MountService => {
             log();
-            return agent::serve_mount();
+            return cairn_client_mount::serve();
         }
-        Command::Database(database) => return agent::take_snapshot(&database),
+        Command::Database(database) => return cairn_client_host::take_snapshot(&database),
         Command::Serve { detach, .. } => {
             log();
             return serve::run(detach, &args.globals).into();
         }
         #[cfg(feature = "kubernetes")]
         Command::Kubernetes { command: KubernetesCommand::Guard(guard) } => {
-            return agent::volume::guard(&args.globals, guard);
+            return cairn_client_kubernetes::agent::guard(&args.globals, guard);
         }
         command => Args { command, ..args },
     };
@@ -98,7 +87,7 @@ fn log() {
     let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("off,cairn=warn"));
     // Do not panic if the terminal has been closed.
     let quiet = tracing_subscriber::fmt().log_internal_errors(false);
-    let layer = quiet.with_writer(terminal::streams::stderr).with_ansi(false).without_time();
+    let layer = quiet.with_writer(cairn_client_terminal::streams::stderr).with_ansi(false).without_time();
     layer.with_target(false).with_env_filter(filter).init();
 }
 
@@ -207,12 +196,12 @@ async fn run_command(
         Command::Claim(args) => claim::run(&client, args, output).await,
         Command::Renew(args) => renew::run(&client, args, output).await,
         Command::Release(args) => release::run(&client, args, output).await,
-        Command::Run(args) => agent::run(&globals, *args).await,
+        Command::Run(args) => cairn_client_host::run(&globals, *args).await,
         Command::Apps(args) => apps::run(&client, args, output).await,
-        Command::Attend(args) => agent::attend(&globals, *args).await,
-        Command::Order(args) => agent::order(&globals, args, output).await,
+        Command::Attend(args) => cairn_client_host::attend(&globals, *args).await,
+        Command::Order(args) => cairn_client_host::order(&globals, args, output).await,
         Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
-        Command::Unmount { state } => agent::unmount(&state),
+        Command::Unmount { state } => cairn_client_host::unmount(&state),
         // Handled in `main`.
         Command::Guard(_) | Command::Ward(_) | Command::Flush | Command::MountService => Ok(0),
         Command::Database(_) | Command::Serve { .. } => Ok(0),
@@ -238,9 +227,9 @@ async fn run_command(
         Command::Meta { command: MetaCommand::Backup(args) } => meta::backup(&client, args, output).await,
         Command::Meta { command: MetaCommand::Inspect(args) } => meta::inspect(&args, output).await,
         Command::Meta { command: MetaCommand::Restore(args) } => meta::restore(&client, args, output).await,
-        Command::Bench { command } => bench::run(&globals, command, output).await,
+        Command::Bench { command } => cairn_client_bench::run(&globals, command, output).await,
         #[cfg(feature = "kubernetes")]
-        Command::Kubernetes { command } => kubernetes::run(&globals, command).await,
+        Command::Kubernetes { command } => cairn_client_kubernetes::run(&globals, command).await,
         Command::Completions { shell } => completions::run(&Args::command(), shell, output),
         Command::Man { dir } => man::run(Args::command(), &dir),
     }

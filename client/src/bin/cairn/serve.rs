@@ -2,7 +2,7 @@
 //! that caller.
 //!
 //! Standard input is a Unix socket, over which the caller passes one socket for each
-//! [channel](crate::terminal::channel). A channel carries one call at a time, and has a thread of its own, so a call
+//! [channel](cairn_client_terminal::channel). A channel carries one call at a time, and has a thread of its own, so a call
 //! that blocks delays no other. The main thread ends the process when the caller has ended.
 //!
 //! - `calls`: the thread of a channel; `parser` and `connections`: its caches; `workers`: its time-out for files.
@@ -17,24 +17,23 @@ mod parser;
 pub(crate) mod single;
 mod workers;
 
-use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Weak, mpsc};
-use std::thread;
+use std::{io, thread};
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
+use cairn_client_terminal::channel::{Channel, receive_with_descriptor};
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::{PidfdFlags, Resource, Rlimit, getrlimit, pidfd_open, setrlimit, setsid, test_kill_process};
 
 use crate::CLEANUP_TIMEOUT;
-use crate::globals::Globals;
 use crate::serve::lifetime::Lifetime;
-use crate::terminal::channel::{Channel, receive_with_descriptor};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 /// Maximum number of channels, and therefore of concurrent calls.
 const CHANNELS_MAX: usize = 1024;

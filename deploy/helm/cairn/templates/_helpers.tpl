@@ -27,7 +27,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
 - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
-- {name: CAIRN_LOG, value: "off,cairn=warn,cairn::kubernetes=info"}
+- {name: CAIRN_LOG, value: "off,cairn=warn,cairn_client_kubernetes=info"}
 {{- end }}
 
 {{/* toToml would write the integers of a values file as floats. */}}

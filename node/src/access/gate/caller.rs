@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::access::{Denial, KeyKind, KeyName, Names, Right, Who};
 use cairn_store::id::{Incarnation, NodeId, RequestId};
 use tokio::sync::OwnedSemaphorePermit;

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use cairn_client::protocol::wire::{Refusal, RefusalCode};
+use cairn_client_protocol::wire::{Refusal, RefusalCode};
 use cairn_store::access::{Denial, PublicKey, Who};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
@@ -211,7 +211,7 @@ fn stranger(message: String) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::protocol::key::Secret;
+    use cairn_client_protocol::key::Secret;
     use cairn_store::access::NodeKeys;
     use cairn_store::id::Incarnation;
     use uuid::Uuid;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::archive::Reach;
 use cairn_store::meta::Command;
 

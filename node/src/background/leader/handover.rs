@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::id::NodeId;
 use cairn_store::node::Role;
 use cairn_store::plan::handover::{Successor, successor};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::id::CopyId;
 use cairn_store::meta::{Command, State};
 use cairn_store::plan::repair::{Case, Step};

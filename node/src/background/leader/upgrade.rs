@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::Hello;
+use cairn_client_protocol::api::Hello;
 use cairn_store::level::Level;
 use uuid::Uuid;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Leftover;
+use cairn_client_protocol::api::Leftover;
 use cairn_store::crash_point;
 use cairn_store::disk::Toc;
 use cairn_store::id::{ClusterId, CopyId};

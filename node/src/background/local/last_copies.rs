@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::segment::Standing;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::access::PublicKey;
 use cairn_store::level::Level;
 use cairn_store::meta::{AccessCommand, Command, State};

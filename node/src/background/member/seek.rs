@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::Hello;
+use cairn_client_protocol::api::Hello;
 
 use crate::cluster::identity::Identity;
 use crate::core::Core;

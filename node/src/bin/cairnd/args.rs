@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cairn_client::input::{self, address};
+use cairn_client_protocol::input::{self, address};
 use cairn_node::config::{Config, split_address};
 use cairn_store::name::Name;
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -16,7 +16,7 @@ use crate::output::{self, Format};
 
 /// Run a Cairn node, which replicates application checkpoints across a cluster.
 #[derive(Debug, Parser)]
-#[command(name = "cairnd", version = cairn_client::BUILD, max_term_width = 100, disable_help_subcommand = true)]
+#[command(name = "cairnd", version = cairn_node::BUILD, max_term_width = 100, disable_help_subcommand = true)]
 pub(crate) struct Args {
     /// Format of output and errors: human-readable, one JSON document, or one JSON object per line.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]

@@ -19,7 +19,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_node::cluster::identity::{Identity, IdentityError};
 use cairn_node::env::real::{SystemClock, SystemRng};
 use cairn_node::env::{Clock, Rng};

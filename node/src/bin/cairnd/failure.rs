@@ -1,10 +1,9 @@
 //! Errors of the daemon's commands, and the exit codes.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
-use cairn_client::protocol::api::{self, Outcome};
-use cairn_client::protocol::fault::{Cause, Fault};
+use cairn_client_protocol::api::{self, Outcome};
+use cairn_client_protocol::fault::{Cause, Fault};
 use cairn_node::config::ConfigError;
 
 /// Any error without a more specific code.

@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::SystemTime;
 
-use cairn_client::views::Printable;
+use cairn_client_views::Printable;
 use cairn_node::access::gate::caller::AUDIT;
 use cairn_node::config::{Log, LogFormat, log_filter};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::OnceLock;
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_node::cluster::identity::Identity;
 use cairn_node::config::Config;
 use clap::ValueEnum;

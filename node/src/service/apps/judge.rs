@@ -16,9 +16,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::agent::status_file::{AgentStatus, Stage};
-use cairn_client::protocol::api::apps::{Alarm, AlarmKind, App, AppState, Exposure, Standby};
-use cairn_client::views;
+use cairn_client_protocol::api::apps::{Alarm, AlarmKind, App, AppState, Exposure, Standby};
+use cairn_client_protocol::status_file::{AgentStatus, Stage};
+use cairn_client_views as views;
 use cairn_store::application::{Application, FellBack};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;

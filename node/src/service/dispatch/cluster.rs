@@ -1,13 +1,13 @@
 //! The requests about the cluster, its members and its recovery, each with the right that it needs.
 
-use cairn_client::protocol::api::file::RestoreAttributes;
-use cairn_client::protocol::api::short::{
+use cairn_client_protocol::api::file::RestoreAttributes;
+use cairn_client_protocol::api::short::{
     CheckHealth, CheckRemoval, CheckStop, CountSkipped, EndRecovery, Greet, ListNodes, ListPeers, ListRepairs,
     SetDrain, ShowDrain, ShowGlobal, ShowRecovery, ShowStatus,
 };
-use cairn_client::protocol::api::steer::RestoreKept;
-use cairn_client::protocol::api::upgrade::{CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade};
-use cairn_client::protocol::api::{Hello, RemoveNodeRequest, RestoreRequest};
+use cairn_client_protocol::api::steer::RestoreKept;
+use cairn_client_protocol::api::upgrade::{CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade};
+use cairn_client_protocol::api::{Hello, RemoveNodeRequest, RestoreRequest};
 use cairn_store::access::Right;
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, SteerCommand};

@@ -1,6 +1,6 @@
 //! The requests about keys. Only operators may make them.
 
-use cairn_client::protocol::api::access::{
+use cairn_client_protocol::api::access::{
     AddKey, Close, IsClosed, RemoveKey, RenewKey, RestoreKeys, Rotate, ShowAccess,
 };
 

@@ -1,11 +1,11 @@
 //! The requests about segments, each with the right that it needs.
 
-use cairn_client::protocol::api::agent::{SendReport, ShowFormerOwner, ShowSituation};
-use cairn_client::protocol::api::apps::ListApps;
-use cairn_client::protocol::api::file::{Load, Save, ShowAttributes};
-use cairn_client::protocol::api::short::{RemoveIfNewest, ShowSegment};
-use cairn_client::protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::agent::{SendReport, ShowFormerOwner, ShowSituation};
+use cairn_client_protocol::api::apps::ListApps;
+use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
+use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
+use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
+use cairn_client_protocol::api::{
     ClaimRequest, ListRequest, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest, WatchRequest,
 };
 use cairn_store::access::Right;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use cairn_client::protocol::api::apps::{AlarmKind, App, AppState, Check, WarningKind};
+use cairn_client_protocol::api::apps::{AlarmKind, App, AppState, Check, WarningKind};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_store::meta::event::{MemberChange, MemberEvent};
 use cairn_store::meta::{Change, Event, History, State};
 use cairn_store::name::Name;

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::apps::{App, AppState, Apps};
-use cairn_client::protocol::api::steer::Steered;
-use cairn_client::protocol::api::{Error, NodeInfo, Repairs};
-use cairn_client::views;
+use cairn_client_protocol::api::apps::{App, AppState, Apps};
+use cairn_client_protocol::api::steer::Steered;
+use cairn_client_protocol::api::{Error, NodeInfo, Repairs};
+use cairn_client_views as views;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 use cairn_store::meta::Change;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use cairn_client::agent::status_file::CODES;
+use cairn_client_protocol::status_file::CODES;
 use cairn_store::disk::direct_bytes;
 use openraft::async_runtime::WatchReceiver;
 use prometheus_client::encoding::text::encode;
@@ -55,7 +55,7 @@ pub async fn scrape(core: &Arc<Core>, with_names: bool) -> io::Result<String> {
     let newest = committed.flatten().map_or(0, |log| log.index()).max(known);
 
     let mut registry = Registry::default();
-    let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION")), ("commit", cairn_client::COMMIT)]);
+    let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION")), ("commit", env!("CAIRN_BUILD_COMMIT"))]);
     registry.register("cairn_build", "Version and commit of cairnd", build);
     let mut whole = |name, help, value| {
         let gauge = Whole::default();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::HealthReport;
+use cairn_client_protocol::api::HealthReport;
 use tokio::sync::Mutex;
 
 use crate::core::Core;

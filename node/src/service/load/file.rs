@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::digest::Digest;
 use cairn_store::id::CopyId;
 use cairn_store::level::Level;

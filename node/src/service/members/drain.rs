@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{BLOCKS_MAX, Block, Code, Drain, Error};
+use cairn_client_protocol::api::{BLOCKS_MAX, Block, Code, Drain, Error};
 use cairn_store::id::SegmentId;
 use cairn_store::meta::{Command, Rejection, State};
 use cairn_store::node::{Member, NodeName};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::upgrade::{Admitted, CallBack, Join};
-use cairn_client::protocol::api::{Code, Error, Joined};
-use cairn_client::protocol::fault::Cause;
+use cairn_client_protocol::api::upgrade::{Admitted, CallBack, Join};
+use cairn_client_protocol::api::{Code, Error, Joined};
+use cairn_client_protocol::fault::Cause;
 use cairn_store::access::Right;
 use cairn_store::meta::{Command, Outcome, Rejection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::PeerInfo;
+use cairn_client_protocol::api::PeerInfo;
 use cairn_store::id::NodeId;
 
 use crate::core::PINGS_MAX;

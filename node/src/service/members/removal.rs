@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{
-    BLOCKS_MAX, Code, Error, Health, Loss, POLL, Progress, Removal, RemoveNodeRequest,
-};
+use cairn_client_protocol::api::{BLOCKS_MAX, Code, Error, Health, Loss, POLL, Progress, Removal, RemoveNodeRequest};
 use cairn_store::id::NodeId;
 use cairn_store::meta::{Command, Rejection, Reply, State};
 use cairn_store::node::{Member, NodeName, Role};

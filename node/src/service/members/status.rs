@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{ClusterStatus, Error, HealthReport, NodeInfo, NodeState};
+use cairn_client_protocol::api::{ClusterStatus, Error, HealthReport, NodeInfo, NodeState};
 use cairn_store::id::NodeId;
 use cairn_store::node::Member;
-
 use openraft::async_runtime::WatchReceiver;
 
 use crate::core::survey::Finding;

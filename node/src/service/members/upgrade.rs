@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::upgrade::{Program, Upgrade};
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::upgrade::{Program, Upgrade};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::level::Level;
 use cairn_store::meta::Rejection;
 

@@ -1,6 +1,6 @@
 //! The checks that refuse a save before any work is done.
 
-use cairn_client::protocol::api::{Code, Error, SaveRequest};
+use cairn_client_protocol::api::{Code, Error, SaveRequest};
 use cairn_store::archive::Policy;
 use cairn_store::level::Level;
 use cairn_store::meta::apply::check_room_for_pin;

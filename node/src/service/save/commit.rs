@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Error, Saved};
+use cairn_client_protocol::api::{Error, Saved};
 use cairn_store::archive::{ObjectReceipt, Policy};
 use cairn_store::crash_point;
 use cairn_store::level::Level;

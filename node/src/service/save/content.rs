@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::id::CopyId;
 
 use crate::core::Core;

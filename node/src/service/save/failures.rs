@@ -1,7 +1,7 @@
 //! The failures of a save's targets, and the error if too few targets remain.
 
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::wire::RefusalCode;
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::wire::RefusalCode;
 use cairn_store::id::NodeId;
 use cairn_store::plan::enough::Standing;
 use cairn_store::plan::place::{Wish, able, unable};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::{Code, Error, Saved};
+use cairn_client_protocol::api::{Code, Error, Saved};
 use cairn_store::archive::{Object, ObjectReceipt};
 use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::meta::State;

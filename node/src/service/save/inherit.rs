@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::access::Who;
 use cairn_store::meta::{Command, Scope, State};
 use cairn_store::segment::{Segment, Version};

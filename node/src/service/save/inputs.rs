@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::SaveRequest;
-use cairn_client::protocol::wire::patches::Predecessor;
+use cairn_client_protocol::api::SaveRequest;
+use cairn_client_protocol::wire::patches::Predecessor;
 
 use super::Target;
 use super::content::Content;

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::crash_point;
 use cairn_store::digest::BlockTable;
 use cairn_store::disk::{SmallCopy, Toc};

@@ -8,8 +8,8 @@
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::wire::patches::{EDITS_SENT_MAX, Predecessor};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::wire::patches::{EDITS_SENT_MAX, Predecessor};
 use cairn_store::digest::{BLOCK_BYTES, Digest, block_count, block_len};
 use cairn_store::disk::{Holes, OpenCopy, check_write_back, read_patch_file};
 use cairn_store::id::CopyId;

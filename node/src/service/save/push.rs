@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::SaveRequest;
-use cairn_client::protocol::wire::RefusalCode;
-use cairn_client::protocol::wire::ranges::Shortcuts;
+use cairn_client_protocol::api::SaveRequest;
+use cairn_client_protocol::backoff::Backoff;
+use cairn_client_protocol::wire::RefusalCode;
+use cairn_client_protocol::wire::ranges::Shortcuts;
 use cairn_store::id::{CopyId, NodeId, SegmentId};
 use cairn_store::meta::State;
 use cairn_store::plan::place::Wish;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Error, Saved};
+use cairn_client_protocol::api::{Error, Saved};
 use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::segment::Ack;

@@ -1,6 +1,6 @@
 //! Results of earlier tries of a save: a retry gets the same reply (R6), and a refusal is final.
 
-use cairn_client::protocol::api::{Code, Error, Replica, Saved};
+use cairn_client_protocol::api::{Code, Error, Replica, Saved};
 use cairn_store::archive::Object;
 use cairn_store::digest::Digest;
 use cairn_store::id::{NodeId, SegmentId};

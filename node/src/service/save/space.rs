@@ -3,8 +3,8 @@
 //! A lower `--keep` usually takes effect with the commit. On full nodes no commit succeeds, so the save applies the
 //! number by itself, and the client retries.
 
-use cairn_client::protocol::api::agent::NO_OWN_ROOM;
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::agent::NO_OWN_ROOM;
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::disk::Ticket;
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, State, SteerCommand};

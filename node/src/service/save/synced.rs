@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::agent::is_synced_in;
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::agent::is_synced_in;
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::disk::empty_patch_file;
 use cairn_store::meta::State;
 

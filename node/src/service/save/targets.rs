@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::protocol::wire::patches::Predecessor;
+use cairn_client_protocol::wire::patches::Predecessor;
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error, Replica};
-use cairn_client::protocol::wire::{Push, RefusalCode};
+use cairn_client_protocol::api::{Code, Error, Replica};
+use cairn_client_protocol::wire::{Push, RefusalCode};
 use cairn_store::digest::BlockTable;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;

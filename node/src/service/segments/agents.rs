@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::protocol::api::Error;
-use cairn_client::protocol::api::agent::{Deputy, SendReport, ShowSituation, Situation};
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::agent::{Deputy, SendReport, ShowSituation, Situation};
 use cairn_store::application::Report;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use cairn_client::agent::status_file::AgentStatus;
-use cairn_client::protocol::api::Error;
-use cairn_client::protocol::api::agent::{FormerOwner, ShowFormerOwner};
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::agent::{FormerOwner, ShowFormerOwner};
+use cairn_client_protocol::status_file::AgentStatus;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::name::Name;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::steer::{
+use cairn_client_protocol::api::steer::{
     AdvanceOrder, AwaitOrder, PostOrder, Posted, SetRule, ShowSteering, Steered,
 };
-use cairn_client::protocol::api::{Code, Error, POLL};
+use cairn_client_protocol::api::{Code, Error, POLL};
+use cairn_client_protocol::backoff::Backoff;
 use cairn_store::id::SegmentId;
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, Rejection, State, SteerCommand};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::{
     ClaimRequest, Claimed, Code, Error, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest,
 };
 use cairn_store::crash_point;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::api::{self, Code, Error, Progress, Replica, Saved};
+use cairn_client_protocol::api::{self, Code, Error, Progress, Replica, Saved};
 use cairn_store::access::{Names, Right};
 use cairn_store::meta::{Command, Outcome, RollBack, State, SteerCommand};
 use cairn_store::segment::{Ack, CopyState, Receipt, Segment, VersionRecord};

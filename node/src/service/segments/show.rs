@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_client::protocol::api::file::{Recorded, ShowAttributes};
-use cairn_client::protocol::api::{
+use cairn_client_protocol::api::file::{Recorded, ShowAttributes};
+use cairn_client_protocol::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
-use cairn_client::views::Listing;
+use cairn_client_views::Listing;
 use cairn_store::archive::key::Part;
 use cairn_store::meta::State;
 use cairn_store::name::Name;

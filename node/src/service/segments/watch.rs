@@ -2,7 +2,7 @@
 //!
 //! A watcher polls and sends its position with each request. The node keeps no state for it.
 
-use cairn_client::protocol::api::{Code, EVENTS_MAX, Error, Event, WatchRequest, Watched};
+use cairn_client_protocol::api::{Code, EVENTS_MAX, Error, Event, WatchRequest, Watched};
 use cairn_store::access::{Names, Right};
 use cairn_store::meta;
 use cairn_store::name::Name;

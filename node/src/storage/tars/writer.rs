@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, Write};
 
-use cairn_client::files::tree::image;
+use cairn_client_files::tree::image;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, TableBuilder};
 
 use crate::env::ReadAt;

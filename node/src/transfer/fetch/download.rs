@@ -1,6 +1,6 @@
 //! Fetches a version from global storage, directly or through a member that can reach it.
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::id::{NodeId, TierId};
 use cairn_store::meta::Finding;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::id::NodeId;
 use cairn_store::plan::source::{Holder, share};
 use futures::StreamExt;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
 use cairn_store::id::NodeId;
 
 use super::{Fetch, Obtained, Sources, Taken, disk_failed};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_store::id::{CopyId, RequestId, SegmentId};
 use cairn_store::segment::Version;
 use futures::future::BoxFuture;

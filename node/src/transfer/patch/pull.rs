@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::wire::PullAnswer;
-use cairn_client::protocol::wire::patches::PatchPull;
+use cairn_client_protocol::wire::PullAnswer;
+use cairn_client_protocol::wire::patches::PatchPull;
 use cairn_store::digest::Mismatch;
 use cairn_store::plan::source::Holder;
 

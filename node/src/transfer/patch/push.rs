@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cairn_client::protocol::wire::patches::{PatchAnswer, PatchPush};
-use cairn_client::protocol::wire::{self, PushDone, RefusalCode, WireError};
+use cairn_client_protocol::wire::patches::{PatchAnswer, PatchPush};
+use cairn_client_protocol::wire::{self, PushDone, RefusalCode, WireError};
 use cairn_store::crash_point;
 use cairn_store::segment::Receipt;
 

@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use cairn_client::protocol::wire::patches::{PatchPush, SmallPatchPush};
-use cairn_client::protocol::wire::{PushDone, Refusal, RefusalCode, WireError};
+use cairn_client_protocol::wire::patches::{PatchPush, SmallPatchPush};
+use cairn_client_protocol::wire::{PushDone, Refusal, RefusalCode, WireError};
 use cairn_store::crash_point;
 use cairn_store::disk::read_patch_file;
 use cairn_store::segment::Receipt;

@@ -1,6 +1,6 @@
 //! Downloads the missing blocks of a copy from global storage.
 
-use cairn_client::protocol::wire::WireError;
+use cairn_client_protocol::wire::WireError;
 use cairn_store::archive::key::{Part, Stem};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Mismatch, table_len};
 use cairn_store::disk::Allocation;

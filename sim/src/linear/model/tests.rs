@@ -75,7 +75,7 @@ fn load_with_claim_may_return_a_version_saved_after_the_claim() {
     let reply = |reply| Some((at(60), reply));
     let call = |ask, begin, reply: Option<(Moment, Reply)>| Call {
         node: "n2".parse().unwrap(),
-        request: cairn_client::protocol::request_id::new_id(),
+        request: cairn_client_protocol::request_id::new_id(),
         name: name.clone(),
         ask,
         asked: at(begin),

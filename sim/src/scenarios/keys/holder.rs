@@ -5,11 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client::protocol::api::file::Load;
-use cairn_client::protocol::api::file::Save;
-use cairn_client::protocol::api::{ClaimRequest, Code, Error, LoadRequest, Progress, SaveRequest};
-use cairn_client::protocol::key::Key;
-use cairn_client::requests::fetch::{Fetch, FetchError, Wanted};
+use cairn_client_protocol::api::file::{Load, Save};
+use cairn_client_protocol::api::{ClaimRequest, Code, Error, LoadRequest, Progress, SaveRequest};
+use cairn_client_protocol::key::Key;
+use cairn_client_requests::fetch::{Fetch, FetchError, Wanted};
 use cairn_store::access::{Right, Rights};
 use cairn_store::name::Name;
 use tokio::time::sleep;

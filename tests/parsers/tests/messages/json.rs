@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use cairn_client::protocol::api::call::Call;
-use cairn_client::protocol::api::file::{Load, LoadDetails, Save, SaveDetails};
-use cairn_client::protocol::api::upgrade::Admitted;
-use cairn_client::protocol::api::{self, Error, Joined, LoadRequest, SaveRequest};
-use cairn_client::protocol::introduction::Introduction;
-use cairn_client::with_calls;
+use cairn_client_protocol::api::call::Call;
+use cairn_client_protocol::api::file::{Load, LoadDetails, Save, SaveDetails};
+use cairn_client_protocol::api::upgrade::Admitted;
+use cairn_client_protocol::api::{self, Error, Joined, LoadRequest, SaveRequest};
+use cairn_client_protocol::introduction::Introduction;
+use cairn_client_protocol::with_calls;
 use cairn_store::access::PublicKey;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

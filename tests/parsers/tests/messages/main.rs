@@ -16,15 +16,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bincode::Options;
-use cairn_client::protocol::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
-use cairn_client::protocol::wire::patches::{
+use cairn_client_protocol::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
+use cairn_client_protocol::wire::patches::{
     Changes, PatchAnswer, PatchPull, PatchPush, RangePushAfter, SmallPatchPush,
 };
-use cairn_client::protocol::wire::ranges::{
+use cairn_client_protocol::wire::ranges::{
     Ask, Checksums, Follow, HoleList, RangePull, RangePush, RangesSupported, SmallPull, SmallPush, Written,
 };
-use cairn_client::protocol::wire::upload::{Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
-use cairn_client::protocol::wire::{
+use cairn_client_protocol::wire::upload::{Hold, Upload, UploadAnswer, UploadDone, UploadEnd};
+use cairn_client_protocol::wire::{
     self, AskBackup, AskWholeBackup, BackupAnswer, Frame, Greeting, HEADER_BYTES, Pull, PullAnswer, Push, PushAnswer,
     PushDone, Sealed, Welcome,
 };

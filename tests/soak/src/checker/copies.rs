@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_client::protocol::api::{NodeInfo, SegmentDetail};
+use cairn_client_protocol::api::{NodeInfo, SegmentDetail};
 use cairn_sim::expect::Expected;
 use cairn_sim::invariants::{deleted, durable};
 use cairn_store::digest::Digest;

@@ -8,8 +8,8 @@ use std::io::Cursor;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::requests::save::{SaveOptions, Source};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{SaveOptions, Source};
 use cairn_store::archive::Policy;
 use cairn_store::digest::Digest;
 use cairn_store::disk::patch_file_header;

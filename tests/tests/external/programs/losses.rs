@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use cairn_client::protocol::key::local::RUNTIME_VARIABLE;
+use cairn_client_protocol::key::local::RUNTIME_VARIABLE;
 use cairn_tests::agent::{Agent, is_gone};
 use cairn_tests::chance::Chance;
 use cairn_tests::wait::until;

@@ -5,7 +5,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cairn_client::protocol::key::local::RuntimeDir;
+use cairn_client_protocol::key::local::RuntimeDir;
 use cairn_store::node::Role;
 use cairn_tests::account::Account;
 use cairn_tests::agent::Agent;

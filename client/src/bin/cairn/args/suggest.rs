@@ -5,11 +5,11 @@
 
 use std::ffi::OsString;
 
+use cairn_client_terminal::output::Format;
 use clap::ValueEnum;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::subcommand_of;
-use crate::terminal::output::Format;
 
 /// Maximum number of inserted, deleted or replaced characters in a near miss.
 const EDITS_MAX: usize = 2;

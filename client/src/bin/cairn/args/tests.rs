@@ -1,10 +1,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cairn_client_terminal::save_args::AckArg;
 use cairn_store::segment::{Epoch, Version};
 
 use super::*;
-use crate::commands::save::args::AckArg;
 
 fn parsed(words: &str) -> Result<Args, clap::Error> {
     Args::try_parse_from(words.split(' '))

@@ -5,18 +5,18 @@ pub(crate) mod args;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 
-use cairn_client::connection::Client;
-use cairn_client::files::writers;
+use cairn_client_files::writers;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::confirm::{ask_user, is_possible};
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::access::Rights;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 use crate::commands::access::args::{
     AccessCommand, CloseArgs, InviteArgs, KeyCommand, KeyNewArgs, KeyRenewArgs, KeyRmArgs,
 };
-use crate::terminal::confirm::{ask_user, is_possible};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 /// Number of nodes whose addresses an invitation contains.
 const INVITATION_SEEDS: usize = 3;

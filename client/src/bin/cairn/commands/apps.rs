@@ -1,11 +1,10 @@
 //! `cairn apps`
 
-use cairn_client::connection::Client;
-use cairn_client::views;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
-
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AppsArgs {

@@ -1,12 +1,12 @@
 //! `cairn cluster`
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Code;
+use cairn_client_protocol::api::Code;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 
 use crate::commands::recovery::args::{RecoverArgs, RecoveryArgs};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {

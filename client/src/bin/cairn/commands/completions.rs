@@ -1,9 +1,8 @@
 //! `cairn completions`
 
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
 use clap_complete::Shell;
-
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 pub(crate) fn run(all: &clap::Command, shell: Shell, output: &Output) -> Result<u8, Report> {
     // Generate into a buffer, because `clap_complete` panics if it writes to a closed pipe.

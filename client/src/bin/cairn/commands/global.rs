@@ -4,15 +4,15 @@ pub(crate) mod args;
 
 use std::io::{self, IsTerminal};
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Code;
-use cairn_client::protocol::wire::BackupOf;
+use cairn_client_protocol::api::Code;
+use cairn_client_protocol::wire::BackupOf;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 
 use crate::commands::global::args::{AdoptArgs, StoredArgs};
 use crate::commands::recovery::meta;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn status(client: &Client, output: &Output) -> Result<u8, Report> {
     output.print(&views::GlobalStatus::new(&client.global_overview().await?))?;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::terminal::report::Report;
+use cairn_client_terminal::report::Report;
 
 /// Writes a manual page for each command that `--help` lists.
 pub(crate) fn run(all: clap::Command, dir: &Path) -> Result<u8, Report> {

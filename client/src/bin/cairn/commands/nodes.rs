@@ -5,16 +5,16 @@ pub(crate) mod drain;
 
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, Error, NodeInfo, NodeState};
+use cairn_client_protocol::api::{Code, Error, NodeInfo, NodeState};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::confirm::confirm;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::commands::nodes::args::{NodeCheckArgs, NodeLsArgs, NodeNameArgs, NodeRemoveArgs};
-use crate::terminal::confirm::confirm;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 /// Time-out of the request that checks whether a node that is down is also draining.
 const DRAIN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);

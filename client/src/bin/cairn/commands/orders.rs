@@ -2,9 +2,12 @@
 
 pub(crate) mod args;
 
-use cairn_client::agent::machine::Origin;
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::Error;
+use cairn_client_agent::machine::Origin;
+use cairn_client_protocol::api::Error;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::steering::{Placement, Retention, Rule, Rules};
@@ -12,9 +15,6 @@ use cairn_store::steering::{Placement, Retention, Rule, Rules};
 use crate::commands::orders::args::{MaintenanceArgs, MoveArgs, PlaceArgs, RetainArgs, RollbackArgs};
 use crate::commands::segments::args::NamesArgs;
 use crate::commands::segments::names::for_each;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn place(client: &Client, args: PlaceArgs, output: &Output) -> Result<u8, Report> {
     if let Some(node) = args.prefer.as_ref().filter(|node| args.never.contains(node)) {

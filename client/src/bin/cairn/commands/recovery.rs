@@ -4,15 +4,15 @@ pub(crate) mod args;
 pub(crate) mod meta;
 pub(crate) mod recover;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Error, Recovery};
+use cairn_client_protocol::api::{Error, Recovery};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::confirm::confirm;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::meta::Phase;
 
 use crate::commands::recovery::args::RecoveryArgs;
-use crate::terminal::confirm::confirm;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, args: RecoveryArgs, output: &Output) -> Result<u8, Report> {
     let mut recovery = client.recovery().await?;

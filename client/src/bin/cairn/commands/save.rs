@@ -18,21 +18,21 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::file::Base;
-use cairn_client::protocol::api::{Code, Saved};
-use cairn_client::protocol::request_id;
-use cairn_client::requests::save::{SaveOptions, SaveOutcome, Source};
+use cairn_client_protocol::api::file::Base;
+use cairn_client_protocol::api::{Code, Saved};
+use cairn_client_protocol::request_id;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{SaveOptions, SaveOutcome, Source};
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::progress::ProgressLine;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::node::NodeName;
 use tokio::sync::oneshot;
 
 use crate::commands::save::args::SaveArgs;
 use crate::commands::save::node::NodeCache;
 use crate::commands::save::sized::SizedStream;
-use crate::terminal::output::Output;
-use crate::terminal::progress::ProgressLine;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 /// Whether too few nodes could take the previous save. On a small cluster, `cairn serve` would warn with every save.
 static HAD_TOO_FEW_NODES: AtomicBool = AtomicBool::new(false);
@@ -62,7 +62,7 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    let progress = ProgressLine::new();
+    let progress = ProgressLine::default();
     let options = SaveOptions {
         replicas: args.copies.replicas,
         ack: args.copies.ack.into(),

@@ -6,6 +6,10 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client_terminal::channel::{Channel, Request};
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::waiting::Waiting;
 use tokio::net::unix::pipe::Receiver;
 
 use super::connections::Connections;
@@ -13,10 +17,6 @@ use super::lifetime::Lifetime;
 use super::parser::Parser;
 use super::workers::Workers;
 use crate::args::Args;
-use crate::terminal::channel::{Channel, Request};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use crate::terminal::waiting::Waiting;
 use crate::{CLEANUP_TIMEOUT, dispatch};
 
 /// Interval between the heartbeats of a call.

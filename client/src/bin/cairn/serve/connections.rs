@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::{Client, Contact};
+use cairn_client_requests::connection::{Client, Contact};
 use tokio::time::timeout;
 
 use crate::args::{Args, Command};

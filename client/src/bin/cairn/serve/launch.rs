@@ -5,14 +5,13 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::Command;
 
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
 use rustix::fs::fstat;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::{geteuid, getppid};
 use serde_json::json;
-
-use crate::globals::Globals;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 /// Starts the helper on the socket that is standard output, and prints its process id. Prints `null` instead if a
 /// *wrapper*, such as ssh, stands between this process and the caller, or has added options.

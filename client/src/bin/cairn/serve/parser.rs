@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::report::Report;
+
 use crate::args::{self, Args, Command};
 use crate::commands::save::args::SaveArgs;
-use crate::globals::Globals;
-use crate::terminal::report::Report;
 
 /// Maximum number of saves that are remembered.
 const REMEMBERED_MAX: usize = 16;

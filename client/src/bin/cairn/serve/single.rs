@@ -5,11 +5,12 @@
 
 use std::io::{self, Write};
 
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+
 use super::calls::HEARTBEAT_INTERVAL;
 use super::workers::Workers;
 use crate::args::Args;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 use crate::{CLEANUP_TIMEOUT, run_until_signal};
 
 /// The exit code that a shell reports after SIGPIPE.

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use cairn_client::protocol::api::Error;
+use cairn_client_protocol::api::Error;
+use cairn_client_terminal::report::Report;
 use libc::c_long;
 use rustix::thread::gettid;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::args::{Args, Command};
-use crate::terminal::report::Report;
 
 /// Time that a system call may take, however short the call's time-out is.
 const LIMIT_MIN: Duration = Duration::from_secs(5);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_node::config::{Config, ConfigKey, EXAMPLE, KEYS};
 use cairn_store::node::NodeName;
 use serde::Serialize;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
-use cairn_client::files::tree::image;
-use cairn_client::views;
+use cairn_client_files::tree::image;
+use cairn_client_views as views;
 use cairn_node::storage::reading::Reading;
 use cairn_node::storage::tars::{VerifiedCopy, is_image, write_tar};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder, block_len};

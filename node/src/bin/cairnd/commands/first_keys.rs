@@ -1,12 +1,12 @@
 //! The keys with which a node creates or joins a cluster.
 
-use cairn_client::connection::dial::KeyConnect;
-use cairn_client::input::secret::{self, FILE_BYTES_MIN};
-use cairn_client::protocol::api::upgrade::Admitted;
-use cairn_client::protocol::key::local::OPERATOR_FILE;
-use cairn_client::protocol::key::{self, Key, KeyError, Secret};
-use cairn_client::protocol::tls::KeyPair;
-use cairn_client::requests::backup::read_backup;
+use cairn_client_protocol::api::upgrade::Admitted;
+use cairn_client_protocol::input::secret::{self, FILE_BYTES_MIN};
+use cairn_client_protocol::key::local::OPERATOR_FILE;
+use cairn_client_protocol::key::{self, Key, KeyError, Secret};
+use cairn_client_protocol::tls::KeyPair;
+use cairn_client_requests::backup::read_backup;
+use cairn_client_requests::connection::dial::KeyConnect;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::config::Config;
 use cairn_store::disk::Disk;

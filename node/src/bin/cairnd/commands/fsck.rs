@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Instant;
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_node::config::Config;
 use cairn_node::env::real::StoredObjects;
 use cairn_node::fsck::{self, Finding, GlobalSummary, Summary};

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use cairn_client::connection::dial::KeyConnect;
-use cairn_client::connection::{Client, Contact, OnContact};
-use cairn_client::protocol::api::{Code, NodeInfo, NodeState, Outcome};
-use cairn_client::protocol::key::Key;
+use cairn_client_protocol::api::{Code, NodeInfo, NodeState, Outcome};
+use cairn_client_protocol::key::Key;
+use cairn_client_requests::connection::dial::KeyConnect;
+use cairn_client_requests::connection::{Client, Contact, OnContact};
 use cairn_node::cluster::identity::Identity;
 use cairn_node::config::Config;
 use cairn_store::id::{ClusterId, Incarnation};

@@ -16,9 +16,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::connection::dial::KeyConnect;
-use cairn_client::protocol::api::{NodeInfo, NodeState};
+use cairn_client_protocol::api::{NodeInfo, NodeState};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::connection::dial::KeyConnect;
 use cairn_store::node::{NodeName, Role};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::NodeInfo;
-use cairn_client::protocol::api::upgrade::CallBack;
+use cairn_client_protocol::api::NodeInfo;
+use cairn_client_protocol::api::upgrade::CallBack;
+use cairn_client_requests::connection::Client;
 use cairn_node::config::{Config, is_loopback};
 use cairn_node::env::real::SocketNet;
 use cairn_node::env::{Listener, Net};

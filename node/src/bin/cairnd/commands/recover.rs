@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_node::config::Config;
 use cairn_store::id::{ClusterId, NodeId};
 use cairn_store::meta::{Phase, State};

@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_client::protocol::key;
+use cairn_client_protocol::key;
 use cairn_node::cluster::identity::Identity;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::config::{Config, KEYS};

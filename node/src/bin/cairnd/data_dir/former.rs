@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::requests::backup::read_backup;
+use cairn_client_requests::backup::read_backup;
 use cairn_node::cluster::identity::Identity;
 use cairn_node::env::Clock;
 use cairn_node::env::real::SystemClock;

@@ -1,5 +1,5 @@
 //! The key files that a node leaves in its data directory for the users of its machine, and the links through which
-//! clients find them (see [`cairn_client::protocol::key::local`]).
+//! clients find them (see [`cairn_client_protocol::key::local`]).
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write};
@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use cairn_client::protocol::key::Key;
-use cairn_client::protocol::key::local::{APPLICATION_FILE, OPERATOR_FILE, RuntimeDir};
+use cairn_client_protocol::key::Key;
+use cairn_client_protocol::key::local::{APPLICATION_FILE, OPERATOR_FILE, RuntimeDir};
 use cairn_node::cluster::keyring::{Keyring, Purpose};
 use cairn_node::config::{Config, is_loopback};
 use cairn_node::core::Core;

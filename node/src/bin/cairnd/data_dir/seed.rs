@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_client::protocol::api::Hello;
+use cairn_client_protocol::api::Hello;
 use cairn_node::cluster::links::Port;
 use cairn_node::core::Core;
 use cairn_node::raft::types::Peer;

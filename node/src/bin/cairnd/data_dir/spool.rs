@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_client::agent::status_file;
+use cairn_client_protocol::status_file;
 use cairn_node::core::Core;
 use cairn_node::env::Clock;
 use cairn_node::env::real::SystemClock;

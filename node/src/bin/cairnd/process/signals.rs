@@ -1,6 +1,6 @@
 //! Shutdown signals: Ctrl-C, SIGTERM, and the hang-up of a closed terminal.
 
-use cairn_client::hangup::Hangup;
+use cairn_client_protocol::hangup::Hangup;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_client::protocol::api::agent::is_synced_in;
-use cairn_client::protocol::api::apps::{App, Exposure};
+use cairn_client_protocol::api::agent::is_synced_in;
+use cairn_client_protocol::api::apps::{App, Exposure};
 use cairn_store::archive::Object;
 use cairn_store::plan::archive::lag::age_of_name;
 use cairn_store::segment::{Segment, Version, VersionRecord};

@@ -1,9 +1,9 @@
 mod evidence;
 
-use cairn_client::agent::status_file::Activity;
-use cairn_client::protocol::api::apps::AlarmKind::{LongMaintenance, NoStandby, NotSaved, RunsNowhere, Unplaceable};
-use cairn_client::protocol::api::apps::AppState::{Down, Running, Starting, Stopped, Stopping, Unknown};
-use cairn_client::protocol::api::apps::Check;
+use cairn_client_protocol::api::apps::AlarmKind::{LongMaintenance, NoStandby, NotSaved, RunsNowhere, Unplaceable};
+use cairn_client_protocol::api::apps::AppState::{Down, Running, Starting, Stopped, Stopping, Unknown};
+use cairn_client_protocol::api::apps::Check;
+use cairn_client_protocol::status_file::Activity;
 use cairn_store::application::Failing;
 use cairn_store::id::SegmentId;
 use cairn_store::lease::Lease;

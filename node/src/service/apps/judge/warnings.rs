@@ -1,7 +1,7 @@
 //! Finds the reasons why an application's writes are less safe than they seem.
 
-use cairn_client::agent::status_file::overdue_after;
-use cairn_client::protocol::api::apps::{App, AppState, Warning, WarningKind};
+use cairn_client_protocol::api::apps::{App, AppState, Warning, WarningKind};
+use cairn_client_protocol::status_file::overdue_after;
 use cairn_store::level::Level;
 
 use super::Case;

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use cairn_client_terminal::values::path;
 use cairn_store::id::ClusterId;
 use clap::Subcommand;
 
 use crate::commands::recovery::args::RestoreOptions;
-use crate::values::path;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GlobalCommand {

@@ -1,6 +1,6 @@
 //! Arguments of `cairn node`.
 
-use cairn_client::protocol::api::NodeState;
+use cairn_client_protocol::api::NodeState;
 use cairn_store::node::NodeName;
 use clap::{Subcommand, ValueEnum};
 

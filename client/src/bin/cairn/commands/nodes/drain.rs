@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::protocol::api::{Code, Drain, Error};
+use cairn_client_protocol::api::{Code, Drain, Error};
+use cairn_client_protocol::backoff::Backoff;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::confirm::confirm;
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::{Format, Output};
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use tokio::time::{Instant, sleep};
 
 use crate::commands::nodes::args::{DrainArgs, NodeNameArgs};
-use crate::globals::Globals;
-use crate::terminal::confirm::confirm;
-use crate::terminal::output::{Format, Output};
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 /// Interval between requests for the progress of the drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::input::duration;
+use cairn_client_protocol::input::duration;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::KEEP_MAX;

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_client::protocol::request_id;
+use cairn_client_protocol::request_id;
+use cairn_client_terminal::values::{epoch, lease};
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
-
-use crate::values::{epoch, lease};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClaimArgs {

@@ -1,13 +1,13 @@
 //! `cairn claim`
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::request_id;
-use cairn_client::requests::claim::ClaimOptions;
+use cairn_client_protocol::request_id;
+use cairn_client_requests::claim::ClaimOptions;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 
 use crate::commands::ownership::args::ClaimArgs;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, args: ClaimArgs, output: &Output) -> Result<u8, Report> {
     let ClaimArgs { name, lease, if_epoch, request_id } = args;

@@ -1,11 +1,11 @@
 //! `cairn renew`
 
-use cairn_client::connection::Client;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 
 use crate::commands::ownership::args::RenewArgs;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, args: RenewArgs, output: &Output) -> Result<u8, Report> {
     let span = client.renew(client.new_request(), &args.name, args.epoch).await?;

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
+use cairn_client_terminal::values::path;
 use clap::Subcommand;
-
-use crate::values::path;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MetaCommand {

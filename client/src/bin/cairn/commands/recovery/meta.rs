@@ -5,20 +5,20 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::protocol::wire::BackupOf;
-use cairn_client::requests::backup::read_backup;
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::wire::BackupOf;
+use cairn_client_requests::backup::read_backup;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::confirm::confirm;
+use cairn_client_terminal::destination;
+use cairn_client_terminal::output::{Output, print_file};
+use cairn_client_terminal::progress::counted;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::meta::Backup;
 use cairn_store::segment::Epoch;
 
 use crate::commands::recovery::args::{BackupArgs, InspectArgs, RestoreArgs, RestoreOptions};
-use crate::destination;
-use crate::terminal::confirm::confirm;
-use crate::terminal::output::{Output, print_file};
-use crate::terminal::progress::counted;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn backup(client: &Client, args: BackupArgs, output: &Output) -> Result<u8, Report> {
     write(client, BackupOf::Cluster, &args.file, args.force, output).await

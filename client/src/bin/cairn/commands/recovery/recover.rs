@@ -3,12 +3,12 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::programs::find_cairnd;
+use cairn_client_terminal::report::Report;
 use clap::ValueEnum;
 
 use crate::commands::recovery::args::RecoverArgs;
-use crate::globals::Globals;
-use crate::programs::find_cairnd;
-use crate::terminal::report::Report;
 
 /// Replaces this process with `cairnd recover`. Returns only if that fails.
 pub(crate) fn run(globals: &Globals, args: &RecoverArgs) -> Result<u8, Report> {

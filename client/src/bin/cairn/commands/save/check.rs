@@ -5,20 +5,20 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, Error, SegmentDetail};
-use cairn_client::protocol::fault::Fault;
-use cairn_client::requests::save::{SaveOptions, Source};
-use cairn_client::requests::spool::Spool;
-use cairn_client::views::View;
+use cairn_client_protocol::api::{Code, Error, SegmentDetail};
+use cairn_client_protocol::fault::Fault;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{SaveOptions, Source};
+use cairn_client_requests::spool::Spool;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views::View;
 use cairn_store::node::Role;
 use cairn_store::segment::{Kind, Version};
 use serde::Serialize;
 
 use super::args::CheckArg;
 use super::node::{NodeCache, SavingNode};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 #[derive(Serialize)]
 struct Checked<'a> {

@@ -9,14 +9,14 @@ use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use cairn_client::connection::Client;
-use cairn_client::files::source::SourceFile;
-use cairn_client::files::tree::{Accounts, describe_file_with};
-use cairn_client::files::writers::{self, Writers};
-use cairn_client::protocol::api::file::INLINE_BYTES_MAX;
-use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
-use cairn_client::requests::spool::{Spool, Spooled};
+use cairn_client_files::source::SourceFile;
+use cairn_client_files::tree::{Accounts, describe_file_with};
+use cairn_client_files::writers::{self, Writers};
+use cairn_client_protocol::api::file::INLINE_BYTES_MAX;
+use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
+use cairn_client_requests::spool::{Spool, Spooled};
 use cairn_store::attributes::Attributes;
 use cairn_store::segment::Kind;
 

@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Error, Hello};
-use cairn_client::requests::spool::Spool;
+use cairn_client_protocol::api::{Error, Hello};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::spool::Spool;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 

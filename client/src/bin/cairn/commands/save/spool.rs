@@ -1,11 +1,10 @@
 //! `cairn spool`
 
-use cairn_client::connection::Client;
-use cairn_client::views::View;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views::View;
 use serde::Serialize;
-
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 #[derive(Serialize)]
 struct Spool {

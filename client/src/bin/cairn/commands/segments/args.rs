@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_client::files::tree::Owner;
-use cairn_client::input::{size, time};
-use cairn_client::protocol::request_id;
-use cairn_client::requests::fetch::Range;
-use cairn_client::views::{self, Order};
+use cairn_client_files::tree::Owner;
+use cairn_client_protocol::input::{size, time};
+use cairn_client_protocol::request_id;
+use cairn_client_requests::fetch::Range;
+use cairn_client_terminal::values::{lease, path, version};
+use cairn_client_views::{self as views, Order};
 use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
 use cairn_store::name::Name;
@@ -15,8 +16,6 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 use cairn_store::time::WallTime;
 use clap::ValueEnum;
-
-use crate::values::{lease, path, version};
 
 /// Time by which the cluster's clock may be ahead of this machine's.
 const CLOCK_SKEW_MILLIS_MAX: u64 = 5 * 60_000;

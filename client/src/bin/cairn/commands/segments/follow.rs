@@ -5,26 +5,25 @@ use std::io::Write;
 use std::path::{Path, absolute};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::connection::backoff::Backoff;
-use cairn_client::files::tree::Owner;
-use cairn_client::protocol::api::Hello;
-use cairn_client::requests::deliver::Output as Target;
-use cairn_client::requests::standby::{Standby, may_pass};
+use cairn_client_files::tree::Owner;
+use cairn_client_protocol::api::Hello;
+use cairn_client_protocol::backoff::Backoff;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::Output as Target;
+use cairn_client_requests::standby::{Standby, may_pass};
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::{Format, Output};
+use cairn_client_terminal::progress::ProgressLine;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::waiting::Waiting;
+use cairn_client_terminal::{destination, streams};
+use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};
 
 use crate::commands::segments::args::FollowArgs;
 use crate::commands::segments::outage;
-use crate::destination;
-use crate::globals::Globals;
-use crate::terminal::output::{Format, Output};
-use crate::terminal::progress::ProgressLine;
-use crate::terminal::report::Report;
-use crate::terminal::streams;
-use crate::terminal::waiting::Waiting;
-use cairn_client::views;
 
 /// Time-out of one request. When it expires, the wait is reported and the request retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,7 +85,7 @@ impl Follower<'_> {
         let mut is_started = false;
         let mut retry = ErrorSeries::new();
         loop {
-            let progress = ProgressLine::new();
+            let progress = ProgressLine::default();
             standby.observe(progress.observer());
             let next = standby.next().await.map(|known| known.cloned());
             standby.observe(None);

@@ -7,25 +7,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use cairn_client::connection::Client;
-use cairn_client::files::replaced::Replaced;
-use cairn_client::protocol::api::Loaded;
-use cairn_client::protocol::fault::{Fault, FileFault};
-use cairn_client::protocol::request_id;
-use cairn_client::requests::deliver;
-use cairn_client::requests::load::LoadOptions;
+use cairn_client_files::replaced::Replaced;
+use cairn_client_protocol::api::Loaded;
+use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_protocol::request_id;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver;
+use cairn_client_requests::load::LoadOptions;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::progress::ProgressLine;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::{destination, streams};
+use cairn_client_views as views;
 use cairn_store::disk::{Disk, Extents};
 use cairn_store::name::Name;
 use cairn_store::segment::{Kind, Version};
 
 use crate::commands::segments::args::{FromArg, LoadArgs};
 use crate::commands::segments::names::for_each;
-use crate::destination;
-use crate::terminal::output::Output;
-use crate::terminal::progress::ProgressLine;
-use crate::terminal::report::Report;
-use crate::terminal::streams;
-use cairn_client::views;
 
 /// A writer to standard output that sets its flag when the pipe is closed.
 struct Stdout(Arc<AtomicBool>);
@@ -130,7 +129,7 @@ async fn load(
         None => None,
     };
     let (claims, stale) = (args.claim, args.stale);
-    let progress = ProgressLine::new();
+    let progress = ProgressLine::default();
     let options = LoadOptions {
         version,
         on: args.on.clone(),

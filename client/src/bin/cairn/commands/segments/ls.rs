@@ -1,12 +1,12 @@
 //! `cairn ls`
 
-use cairn_client::connection::Client;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 
 use crate::commands::segments::args::LsArgs;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, args: LsArgs, output: &Output) -> Result<u8, Report> {
     let prefix = args.prefix.or(args.prefix_flag).unwrap_or_default();

@@ -1,16 +1,16 @@
 //! Commands on several segments: resolving the names and versions, and acting on each.
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, Error};
-use cairn_client::views::{self, counted};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views::{self as views, counted};
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 
 use crate::commands::segments::args::{NamesArgs, WhichArgs};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
 
 impl NamesArgs {
     /// Whether the command line can stand for more than one segment.

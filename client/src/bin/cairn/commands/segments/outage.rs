@@ -6,13 +6,12 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Error, ListRequest};
+use cairn_client_protocol::api::{Error, ListRequest};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::{Output, stdout_closed};
+use cairn_client_terminal::report::Report;
 use tokio::time::sleep;
-
-use crate::globals::Globals;
-use crate::terminal::output::{Output, stdout_closed};
-use crate::terminal::report::Report;
 
 /// Number of probes during one time-out, within the two limits below.
 const PROBES_PER_TIMEOUT: u32 = 4;

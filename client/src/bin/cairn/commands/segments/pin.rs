@@ -1,14 +1,14 @@
 //! `cairn pin`, `cairn unpin`
 
-use cairn_client::connection::Client;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 
 use crate::commands::segments::args::{PinArgs, UnpinArgs};
 use crate::commands::segments::names::for_each;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn pin(client: &Client, args: PinArgs, output: &Output) -> Result<u8, Report> {
     let pin = async |(name, version): (Name, Option<Version>)| {

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Code, SegmentDetail, VersionDetail};
+use cairn_client_protocol::api::{Code, SegmentDetail, VersionDetail};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::confirm::{self, confirm};
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -11,10 +15,6 @@ use cairn_store::segment::{CopyState, Version};
 
 use crate::commands::segments::args::RmArgs;
 use crate::commands::segments::names::for_each;
-use crate::terminal::confirm::{self, confirm};
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 /// Maximum number of names in the question before a removal.
 const NAMED_MAX: usize = 10;
@@ -122,7 +122,7 @@ fn places(detail: &VersionDetail) -> impl Iterator<Item = Location<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::protocol::api::{ObjectDetail, Replica};
+    use cairn_client_protocol::api::{ObjectDetail, Replica};
     use cairn_store::time::WallTime;
 
     use super::*;

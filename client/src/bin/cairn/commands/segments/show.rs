@@ -1,15 +1,15 @@
 //! `cairn show`, `cairn history`
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::steer::Steered;
-use cairn_client::protocol::api::{NodeInfo, SegmentDetail};
+use cairn_client_protocol::api::steer::Steered;
+use cairn_client_protocol::api::{NodeInfo, SegmentDetail};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 
 use crate::commands::segments::args::{HistoryArgs, NamesArgs};
 use crate::commands::segments::names::for_each;
-use crate::terminal::output::Output;
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn show(client: &Client, names: NamesArgs, output: &Output) -> Result<u8, Report> {
     let show = async |name: Name| {

@@ -1,16 +1,16 @@
 //! `cairn watch`
 
-use cairn_client::connection::{Client, TIMEOUT_MAX};
-use cairn_client::protocol::api::Code;
-use cairn_client::requests::watch::{News, Watch};
+use cairn_client_protocol::api::Code;
+use cairn_client_requests::connection::{Client, TIMEOUT_MAX};
+use cairn_client_requests::watch::{News, Watch};
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::{Output, stdout_closed};
+use cairn_client_terminal::report::Report;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 
 use crate::commands::segments::args::WatchArgs;
 use crate::commands::segments::outage;
-use crate::globals::Globals;
-use crate::terminal::output::{Output, stdout_closed};
-use crate::terminal::report::Report;
-use cairn_client::views;
 
 pub(crate) async fn run(client: &Client, globals: &Globals, args: WatchArgs, output: &Output) -> Result<u8, Report> {
     let prefix = args.prefix.unwrap_or_default();

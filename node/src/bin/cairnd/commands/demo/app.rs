@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use cairn_client::connection::Client;
-use cairn_client::protocol::api::{Loaded, Saved};
-use cairn_client::requests::deliver::Output;
-use cairn_client::requests::load::LoadOptions;
-use cairn_client::requests::save::{SaveOptions, Source};
+use cairn_client_protocol::api::{Loaded, Saved};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::Output;
+use cairn_client_requests::load::LoadOptions;
+use cairn_client_requests::save::{SaveOptions, Source};
 use cairn_store::name::Name;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -89,7 +89,7 @@ pub(super) async fn start(endpoint: &str, words: &[&OsStr]) -> Result<AppResult,
     command
         .args(["demo-app", "--endpoint", endpoint, "--die-with-parent", &std::process::id().to_string()])
         .args(words)
-        .env_remove(cairn_client::protocol::key::KEY_VARIABLE)
+        .env_remove(cairn_client_protocol::key::KEY_VARIABLE)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
 use serde_json::{Value, json};
@@ -140,7 +140,7 @@ async fn holders(cluster: &Cluster, saved: &AppResult) -> Result<Vec<Holder>, Fa
     let shown = cluster.client(REQUEST_TIMEOUT).show(&name).await?;
     let version = shown.versions.into_iter().find(|version| version.version.0 == saved.version);
     let version = version.ok_or_else(|| Failure::new("the cluster does not know the version that it committed"))?;
-    let holder = |holder: cairn_client::protocol::api::Replica| {
+    let holder = |holder: cairn_client_protocol::api::Replica| {
         let node = cluster.plan.nodes.iter().find(|node| node.name == holder.node);
         Holder {
             node: holder.node.to_string(),

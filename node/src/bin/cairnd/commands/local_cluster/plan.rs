@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client::connection::backoff::Backoff;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_node::config::{Config, ConfigKey, KEYS, read_text};
 use cairn_node::env::Rng;
 use cairn_node::env::real::SystemRng;

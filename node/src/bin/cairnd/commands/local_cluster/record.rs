@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_client::views;
+use cairn_client_views as views;
 use cairn_store::node::Role;
 use serde::Serialize;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::input::address::with_port;
+use cairn_client_protocol::input::address::with_port;
 use cairn_node::config::{Config, KEYS, is_loopback, read_text};
 use toml::{Table, Value};
 

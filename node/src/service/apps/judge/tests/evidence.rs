@@ -1,9 +1,9 @@
 //! The ages and the warnings.
 
-use cairn_client::agent::status_file::Evidence;
-use cairn_client::protocol::api::apps::WarningKind::{
+use cairn_client_protocol::api::apps::WarningKind::{
     self, Bypass, FragileQuorum, MovedAside, NoVersion, RarelySyncs,
 };
+use cairn_client_protocol::status_file::Evidence;
 use cairn_store::archive::{Object, Reach};
 use cairn_store::id::{ClusterId, CopyId, TierId};
 use cairn_store::level::Level;

@@ -1,0 +1,271 @@
+//! The agent's requests for its name: look it up, load its versions, claim it and release it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::agent::FormerOwner;
+use cairn_client_protocol::fault::Fault;
+use cairn_client_protocol::lease::Term;
+use cairn_client_requests::claim::ClaimOptions;
+use cairn_client_requests::deliver::Output;
+use cairn_client_requests::standby::{Standby, Standing};
+use cairn_store::digest::Digest;
+use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::steering::Labels;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::agent::Agent;
+use super::renewal::Keeper;
+use crate::host::{Clock, Host};
+use crate::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
+
+/// Time-out for releasing the name.
+const RELEASE_MAX: Duration = Duration::from_secs(30);
+/// Rest of a standby between two loads of a name that gets a version for each fsync, and the interval at which it checks
+/// the lease meanwhile.
+const SYNCED_REST: Duration = Duration::from_secs(1);
+const SYNCED_POLL: Duration = Duration::from_millis(200);
+
+/// Follows the agent's name in the cluster.
+pub(super) struct Follower<'a, H> {
+    agent: &'a Agent<'a, H>,
+    standby: Mutex<Standby>,
+}
+
+/// The result of a request, with the lease keeper if it was a successful claim with a lease.
+pub(super) struct Claim {
+    pub(super) event: Event,
+    pub(super) keeper: Option<Keeper>,
+}
+
+impl<'a, H: Host> Follower<'a, H> {
+    pub(super) fn new(agent: &'a Agent<'a, H>) -> Self {
+        Self { agent, standby: Mutex::new(Standby::new(agent.client.clone(), agent.name().clone(), None)) }
+    }
+
+    /// Looks up the name. With `wait`, first waits for it to change. With `path`, also classifies the local state.
+    pub(super) async fn look(&self, wait: bool, path: bool) -> Event {
+        let mut standby = self.standby.lock().await;
+        let rested_at = Instant::now() + SYNCED_REST;
+        let looked = async {
+            if wait {
+                standby.changed().await?;
+            }
+            standby.look().await?;
+            while wait && Instant::now() < rested_at && is_syncing(&standby) {
+                sleep(SYNCED_POLL).await;
+                standby.look().await?;
+            }
+            Ok::<_, Fault>(())
+        };
+        if let Err(fault) = looked.await {
+            return Event::Failed(fault);
+        }
+        let mut seen = standby.known().map(|known| seen(self.agent, known, standby.pins().clone()));
+        let here = if path { classify(self.agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
+        let may_take_over = path && !self.agent.config.settings.managed;
+        if let Some(expired @ Seen { owner: Some(_), ours: false, lease: None, .. }) = &mut seen
+            && may_take_over
+        {
+            match self.agent.former_owner().await {
+                Ok(former_owner) => expired.former_owner = former_owner,
+                Err(error) => return Event::Failed(error.into()),
+            }
+        }
+        Event::Seen(seen, here)
+    }
+
+    /// Loads the newest version onto this node and, with `to_path`, writes it to the state path. The caller knows of
+    /// version `head`.
+    pub(super) async fn receive(&self, to_path: bool, head: Option<Version>) -> Event {
+        let mut standby = self.standby.lock().await;
+        // The previous owner may have saved between the last look and the claim.
+        if standby.known().and_then(|known| known.head) < head
+            && let Err(fault) = standby.look().await
+        {
+            return Event::Failed(fault);
+        }
+        receive(self.agent, &mut standby, to_path).await.unwrap_or_else(Event::Failed)
+    }
+
+    /// Returns the digest of `version`, if that is the newest version.
+    pub(super) async fn digest_of(&self, version: Option<Version>) -> Option<Digest> {
+        self.standby.lock().await.known().filter(|known| known.head == version)?.digest
+    }
+
+    /// Returns the segment's labels.
+    pub(super) async fn labels(&self) -> Labels {
+        self.standby.lock().await.labels().clone()
+    }
+
+    /// Forgets which version is at the state path, because the command may now modify it.
+    pub(super) async fn set_used(&self) {
+        self.standby.lock().await.set_applied(None);
+    }
+}
+
+/// Returns whether an agent with `--sync` holds the lease.
+fn is_syncing(standby: &Standby) -> bool {
+    Origin::of(standby.labels()) == Origin::Synced && standby.known().is_some_and(|known| known.lease.is_some())
+}
+
+pub(super) fn output<H>(agent: &Agent<'_, H>) -> Output {
+    Output::File { path: agent.config.settings.state.clone(), force: true, link: false }
+}
+
+async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: bool) -> Result<Event, Fault> {
+    standby.set_output(to_path.then(|| output(agent)));
+    let Some(known) = standby.known().cloned() else {
+        return Ok(Event::Received { version: None, digest: None, print: None });
+    };
+    if !to_path {
+        standby.bring_with(|options| agent.host.load(&agent.client, options)).await?;
+        let version = standby.known().and_then(|known| known.received);
+        return Ok(Event::Received { version, digest: None, print: None });
+    }
+    let seen = seen(agent, &known, BTreeSet::new());
+    // A file with the version's digest may still have another mode. The first save then compares the two.
+    let proven = |print: Print| {
+        let is_untouched = agent.delivered.get() == Some(print.content)
+            || agent.mark().is_some_and(|mark| mark.is_saved(print, &seen));
+        Print { sure: print.sure && (known.kind == Kind::Tree || is_untouched), ..print }
+    };
+    let mut applied = known.applied;
+    if known.head.is_some() {
+        let (here, print) = classify(agent, Some(&known), Some(&seen)).await;
+        // A new version of a file may differ only in its attributes, which the digest does not cover.
+        let is_older_file = known.kind == Kind::File && applied.is_some() && applied != known.head;
+        let here = if here == Here::Newest && is_older_file { Here::Copy } else { here };
+        applied = if here == Here::Newest { known.head } else { None };
+        if applied != known.applied {
+            standby.set_applied(applied);
+        }
+        if here != Here::Newest {
+            if here == Here::Copy && print.zip(agent.mark()).is_some_and(|(print, mark)| mark.is_saved(print, &seen))
+            {
+                agent.host.give_up_saved()?;
+            }
+            // A patch would keep a change that leaves the state a copy, such as a new owner or hard link.
+            agent.check_delivered(print).await;
+            make_way(agent, here, &known)?;
+        } else if known.received.is_some() {
+            return Ok(Event::Received { version: known.head, digest: known.digest, print: print.map(proven) });
+        }
+    }
+    standby.bring_with(|options| agent.host.load(&agent.client, options)).await?;
+    let Some(now) = standby.known().cloned() else {
+        return Ok(Event::Received { version: None, digest: None, print: None });
+    };
+    let print = agent.host.print().await;
+    if let Some(version) = now.applied {
+        agent.set_digest(print, now.digest);
+        if now.applied != applied {
+            agent.delivered.set(print.map(|print| print.content));
+            let message = format!("version {version} is at {}", agent.config.settings.state.display());
+            agent.say(Topic::Applied, Some(now.epoch), now.applied, message);
+        }
+    }
+    Ok(Event::Received {
+        version: now.applied,
+        digest: now.digest.filter(|_| now.applied.is_some()),
+        print: print.map(proven),
+    })
+}
+
+/// Prepares the path for the newest version: moves the local state aside, unless it is a copy of a version.
+fn make_way<H: Host>(agent: &Agent<'_, H>, here: Here, known: &Standing) -> Result<(), Fault> {
+    let moved = match here {
+        Here::Nothing | Here::Newest | Here::Copy => None,
+        Here::Foreign | Here::Ours { .. } | Here::Outdated => agent.host.put_aside(here == Here::Foreign)?,
+    };
+    if let Some(aside) = moved {
+        let (path, aside) = (agent.config.settings.state.display(), aside.display());
+        let message =
+            format!("the state at {path} has been superseded, and may have unsaved changes: moved it to {aside}");
+        agent.say(Topic::Replaced, None, known.head, message);
+    }
+    // The command must not replay a log onto another version.
+    let logs = if known.kind == Kind::File { agent.host.put_logs_aside()? } else { Vec::new() };
+    for (log, aside) in logs {
+        let message = format!("{} belongs to an older state: moved it to {}", log.display(), aside.display());
+        agent.say(Topic::Replaced, None, known.head, message);
+    }
+    agent.host.make_room(known.size.unwrap_or_default())
+}
+
+/// Classifies the local state by comparing it with its mark and the newest version.
+async fn classify<H: Host>(
+    agent: &Agent<'_, H>,
+    known: Option<&Standing>,
+    seen: Option<&Seen>,
+) -> (Here, Option<Print>) {
+    let host = agent.host;
+    let print = if host.is_blank() { None } else { host.print().await };
+    let Some(print) = print else { return (Here::Nothing, None) };
+    let (mark, newest) = (agent.mark(), known.and_then(|known| known.digest));
+    let has_copy = mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
+    // Hashing a large state is slow, so do it only if the state could match a version.
+    let size = known.and_then(|known| known.size);
+    let can_be = has_copy || host.size().is_none_or(|here| Some(here) == size);
+    let digest = if newest.is_some() && can_be && !host.has_log() { agent.digest(print).await } else { None };
+    let here = Mark::judge(mark.as_ref(), Found::State { digest, print, is_bare: host.is_bare() }, seen, newest);
+    if matches!(here, Here::Ours { .. }) && newest.is_some() && host.is_volatile() {
+        return (Here::Outdated, Some(print));
+    }
+    // A loaded directory does not pack to the digest of its version if its owners differ from the saved ones.
+    let is_copy = here == Here::Outdated && has_copy && host.is_as_loaded().await;
+    (if is_copy { Here::Copy } else { here }, Some(print))
+}
+
+fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Version>) -> Seen {
+    Seen {
+        segment: known.segment,
+        epoch: known.epoch,
+        ours: known.owner.as_ref() == Some(agent.host.node()),
+        owner: known.owner.clone(),
+        lease: known.lease,
+        former_owner: FormerOwner::Gone,
+        head: known.head,
+        received: known.received,
+        pinned,
+    }
+}
+
+/// Claims the name and starts renewing the lease.
+pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Claim {
+    let (host, name, lease) = (agent.host, agent.name(), agent.config.lease);
+    if if_epoch.is_some()
+        && let Err(fault) = host.check_claim().await
+    {
+        return Claim { event: Event::Failed(fault), keeper: None };
+    }
+    let options = ClaimOptions {
+        lease,
+        if_epoch,
+        create: if_epoch.is_none().then(|| host.kind().unwrap_or(Kind::File)),
+        request: agent.client.new_request(),
+        name: name.clone(),
+    };
+    // Count the term from before the request is sent (R5).
+    let asked = host.clock().now();
+    let event = match host.local_client(agent.client.timeout()).claim(options).await {
+        Ok(claimed) => {
+            let keeper = lease.map(|span| Keeper::start(host, name.clone(), claimed.epoch, Term::new(asked, span)));
+            let shown = if if_epoch.is_none() { agent.client.show(name).await.ok() } else { None };
+            let registered = shown.filter(|shown| shown.summary.epoch == claimed.epoch).map(|shown| shown.segment);
+            return Claim { event: Event::Claimed { registered, epoch: claimed.epoch, head: claimed.head }, keeper };
+        }
+        Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => Event::Refused(error.into()),
+        Err(error) => Event::Failed(error.into()),
+    };
+    Claim { event, keeper: None }
+}
+
+/// Releases the name, so that other nodes need not wait for the lease to expire.
+pub(super) async fn release<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> Event {
+    let client = agent.host.any_client(RELEASE_MAX);
+    let released = client.release(client.new_request(), agent.name(), epoch).await;
+    Event::Released(released.map_err(Fault::from))
+}

@@ -1,0 +1,105 @@
+//! Renews a lease in the background, and reports each new term or the loss of the lease.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::backoff::Backoff;
+use cairn_client_protocol::lease::{RENEWALS, Term};
+use cairn_client_requests::connection::Client;
+use cairn_store::name::Name;
+use cairn_store::segment::Epoch;
+use futures::FutureExt;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use crate::host::{Clock, Host, StuckCheck};
+use crate::machine::Event;
+
+/// Shortest time-out of a renewal. The cluster remembers the reply a little longer (R6).
+const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(200);
+/// Delay before a failed renewal is retried.
+const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(50));
+
+/// A lease that is renewed until this is dropped.
+#[derive(Debug)]
+pub(super) struct Keeper {
+    /// Closes when the lease is lost.
+    terms: watch::Receiver<Term>,
+    /// The cluster's refusal of a renewal.
+    refusal: Arc<OnceLock<Error>>,
+    is_loss_reported: bool,
+    task: AbortHandle,
+}
+
+impl Keeper {
+    /// Starts renewing a lease that was just granted.
+    pub(super) fn start(host: &impl Host, name: Name, epoch: Epoch, term: Term) -> Self {
+        let (sender, mut terms) = watch::channel(term);
+        // Report the initial term too.
+        terms.mark_changed();
+        // The time-out is short, because each attempt is a new request with a later term.
+        let client = host.any_client((term.span() / RENEWALS).max(RENEWAL_TIMEOUT_MIN));
+        let (refusal, clock) = (Arc::<OnceLock<Error>>::default(), host.clock());
+        let refused = Arc::clone(&refusal);
+        let is_stuck = host.stuck_check();
+        let renewing = async move {
+            let error = renew(&client, &clock, &is_stuck, &name, epoch, &sender).await;
+            refused.get_or_init(|| error);
+        };
+        Self { terms, refusal, is_loss_reported: false, task: host.spawn(renewing.boxed()) }
+    }
+
+    /// Returns the terms for a guard, which thus gets them even while the driver is busy. `None` if the lease is lost.
+    pub(super) fn terms(&self) -> Option<watch::Receiver<Term>> {
+        self.refusal.get().is_none().then(|| self.terms.clone())
+    }
+
+    /// Waits for a renewal or the loss of the lease. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Event {
+        if self.terms.changed().await.is_ok() && self.refusal.get().is_none() {
+            return Event::Renewed((*self.terms.borrow_and_update()).into());
+        }
+        match self.refusal.get() {
+            Some(error) if !std::mem::replace(&mut self.is_loss_reported, true) => {
+                Event::LeaseLost(error.clone().into())
+            }
+            _ => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Renews the lease until the name has another owner, and returns that error.
+async fn renew(
+    client: &Client,
+    clock: &impl Clock,
+    is_stuck: &StuckCheck,
+    name: &Name,
+    epoch: Epoch,
+    terms: &watch::Sender<Term>,
+) -> Error {
+    let mut backoff = RETRY_BACKOFF;
+    loop {
+        let due = terms.borrow().renew_at();
+        clock.sleep_until(due).await;
+        if is_stuck() {
+            // A renewal would only keep the standbys waiting.
+            sleep(backoff.next_delay()).await;
+            continue;
+        }
+        // Count the term from before the request is first sent (R5).
+        let asked = clock.now();
+        match client.renew(client.new_request(), name, epoch).await {
+            Ok(span) => drop(terms.send_replace(Term::new(asked, span))),
+            Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => return error,
+            Err(_) => sleep(backoff.next_delay()).await,
+        }
+    }
+}

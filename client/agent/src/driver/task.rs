@@ -1,0 +1,61 @@
+//! The tasks that operators give to the agent: waiting for one, and reporting on it.
+
+use std::time::Duration;
+
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::backoff::Backoff;
+use cairn_store::id::RequestId;
+use cairn_store::segment::{Epoch, Version};
+use cairn_store::steering::{self, OrderStep, Stage};
+use tokio::time::sleep;
+
+use super::agent::Agent;
+use crate::host::Host;
+use crate::machine::{Event, Task};
+
+/// Time-out of one wait for an order. The node replies after half of it.
+const AWAIT_MAX: Duration = Duration::from_secs(60);
+/// Delays after a failed wait. A node of release 0.1.0 refuses each one.
+const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(2));
+
+/// Waits for an order and accepts it. Returns its id and its task.
+pub(super) async fn next<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> (RequestId, Task) {
+    let (client, mut backoff) = (agent.host.local_client(AWAIT_MAX), RETRY_BACKOFF);
+    loop {
+        match client.accept_order(agent.name(), epoch).await {
+            Ok(Some(order)) => {
+                let task = match order.task {
+                    steering::Task::Move(_) => Task::HandOver,
+                    steering::Task::RollBack(version) => Task::RollBack(version),
+                };
+                return (order.id, task);
+            }
+            Ok(None) => backoff.reset(),
+            Err(error) => tracing::debug!(%error, "cannot wait for an order"),
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Commits the rollback that `order` asks for.
+pub(super) async fn roll_back<H: Host>(agent: &Agent<'_, H>, version: Version, order: Option<RequestId>) -> Event {
+    let committed = agent.client.commit_rollback(agent.name(), version, order).await;
+    Event::RolledBack(committed.map(|saved| saved.version).map_err(Into::into))
+}
+
+/// Checks that the order is still pending.
+pub(super) async fn confirm<H: Host>(agent: &Agent<'_, H>, order: Option<RequestId>, epoch: Epoch) -> Event {
+    let Some(order) = order else { return Event::Confirmed(false) };
+    let now = agent.client.advance_order(agent.name(), order, OrderStep::Accept(epoch)).await;
+    Event::Confirmed(now.ok().flatten().is_some_and(|order| order.stage == Stage::Accepted))
+}
+
+/// Ends an order that was not executed.
+pub(super) async fn decline<H: Host>(
+    agent: &Agent<'_, H>,
+    order: Option<RequestId>,
+    why: String,
+) -> Result<(), Error> {
+    let Some(order) = order else { return Ok(()) };
+    agent.client.advance_order(agent.name(), order, OrderStep::Fail(why)).await.map(drop)
+}

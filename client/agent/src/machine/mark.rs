@@ -1,0 +1,151 @@
+//! The mark next to the state's path, which records the state's name and its last writer.
+//!
+//! An agent writes the mark before it claims the name, when it writes a version to the path, and when its command has
+//! exited. [`Mark::judge`] compares the mark with the cluster. A restarted agent thus knows whether its local state
+//! is newer than the newest version, or has been superseded by another node.
+
+use std::collections::BTreeSet;
+
+use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Version};
+use serde::{Deserialize, Serialize};
+
+use super::event::{Here, Print, Seen};
+
+/// The content of a mark.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// The name under which the state is saved.
+    pub name: Name,
+    /// The epoch in which the state was written to the path or modified there.
+    pub epoch: Epoch,
+    /// Whether a claim was sent, so that the next epoch may be this agent's too.
+    #[serde(default)]
+    pub claiming: bool,
+    /// The last writer.
+    pub held: Held,
+    /// The digest of the version that was written to the path.
+    #[serde(default)]
+    pub digest: Option<Digest>,
+    /// The newest pinned version that is known to be good.
+    #[serde(default)]
+    pub good: Option<Version>,
+    /// The pinned version from which the command has started, while all newer ones may be partially written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<Version>,
+    /// The pinned versions that were the newest when the state was changed during a stop.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub before_edits: BTreeSet<Version>,
+    /// The path's fingerprint when a command's snapshot was last saved. Until it changes, the newest version is newer
+    /// than the path.
+    #[serde(default)]
+    pub snapshot: Option<u64>,
+    /// The state that the last command or load left, if a version has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<Left>,
+    /// The versions that this agent has pinned.
+    #[serde(default)]
+    pub pins: BTreeSet<Version>,
+}
+
+/// A state that a version has: the saved last state of a command, or the copy of a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Left {
+    /// The registration of the name.
+    pub segment: SegmentId,
+    /// The epoch in which it was saved or loaded.
+    pub epoch: Epoch,
+    /// The [`Print::content`] of the path.
+    pub content: u64,
+    /// Whether the command has left a [bare](crate::host::StateFiles::is_bare) directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bare: bool,
+}
+
+/// The last writer of a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Held {
+    /// The agent. The state is a copy of a version.
+    Copy,
+    /// A command that is running, was killed or crashed. The state may be partially written.
+    Running,
+    /// A command that exited cleanly.
+    Finished,
+}
+
+/// The content that a driver found at the path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// Nothing, or an empty directory.
+    Nothing,
+    /// A state.
+    State {
+        /// The state's digest. `None` if it could not be read.
+        digest: Option<Digest>,
+        /// The state's fingerprint.
+        print: Print,
+        /// Whether it is a directory without a visible entry.
+        is_bare: bool,
+    },
+}
+
+impl Mark {
+    /// Returns a mark without pins or fingerprints.
+    pub fn new(name: Name, epoch: Epoch, held: Held) -> Self {
+        Self {
+            name,
+            epoch,
+            claiming: false,
+            held,
+            digest: None,
+            good: None,
+            base: None,
+            before_edits: BTreeSet::new(),
+            snapshot: None,
+            left: None,
+            pins: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the origin of the state at the path. `newest` is the digest of the newest version.
+    pub fn judge(mark: Option<&Self>, found: Found, seen: Option<&Seen>, newest: Option<Digest>) -> Here {
+        let Found::State { digest, print, is_bare } = found else { return Here::Nothing };
+        if digest.is_some() && digest == newest {
+            return Here::Newest;
+        }
+        let Some(mark) = mark else { return Here::Foreign };
+        if mark.snapshot == Some(print.content) {
+            return Here::Copy;
+        }
+        let superseded =
+            if seen.is_some_and(|seen| mark.is_saved(print, seen)) { Here::Copy } else { Here::Outdated };
+        if mark.held == Held::Copy {
+            return if digest.is_some() && digest == mark.digest { Here::Copy } else { superseded };
+        }
+        if seen.is_some_and(|seen| !mark.is_current(seen)) {
+            return superseded;
+        }
+        match mark.left.filter(|left| left.content != print.content && newest.is_some()) {
+            // `rm -r DIR/*` leaves the hidden files.
+            Some(left) if is_bare && !left.is_bare => Here::Outdated,
+            Some(_) => Here::EDITED,
+            None => Here::ours((mark.held == Held::Running).then_some(print)),
+        }
+    }
+
+    /// Returns whether the state with this fingerprint was saved as a version, or loaded from one. A name that was removed
+    /// or restored since may have lost that version.
+    pub fn is_saved(&self, print: Print, seen: &Seen) -> bool {
+        let is_kept = |left: Left| left.segment == seen.segment && left.epoch.generation() == seen.epoch.generation();
+        self.left.is_some_and(|left| left.content == print.content && is_kept(left))
+    }
+
+    /// Returns whether no other node has owned the name since the mark was written.
+    fn is_current(&self, seen: &Seen) -> bool {
+        let same = self.epoch == seen.epoch && (seen.ours || seen.owner.is_none());
+        same || self.claiming && self.epoch.next() == seen.epoch && seen.ours
+    }
+}

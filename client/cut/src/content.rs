@@ -1,0 +1,170 @@
+//! One regular file in the mirror.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::time::Instant;
+
+use cairn_client_files::tree::extent::{self, Extent};
+use cairn_client_files::tree::image::PAGE;
+use cairn_client_files::tree::{Attributes, Extended};
+use rangemap::RangeSet;
+
+use super::handles::Use;
+use super::pages::{CHUNK_BYTES, Chunk, Pages, Store};
+use super::reader::{Reader, Unread};
+use super::stamp::FileStamp;
+use super::times::Times;
+use crate::fold::LogPosition;
+
+/// Number of bytes that a pause copies of one file in about a hundredth of a second.
+const FEW_BYTES: u64 = 8 << 20;
+
+/// The mirrored content of an inode.
+#[derive(Debug)]
+pub(super) struct Content {
+    /// The file's stamp just before it was read. `None` while a read is incomplete.
+    pub(super) stamp: Option<FileStamp>,
+    /// Whether any later write changes the stamp.
+    pub(super) is_settled: bool,
+    /// Whether the file was once found to have changed without a new stamp. It is then always read.
+    pub(super) hides_changes: bool,
+    pub(super) used: Use,
+    pub(super) is_database: bool,
+    pub(super) attributes: Attributes,
+    pub(super) extents: Vec<Extent>,
+    pub(super) pages: Pages,
+    /// The hash of `pages`.
+    pub(super) hash: u128,
+    pub(super) read_at: Instant,
+    /// The time at which no part was left out.
+    pub(super) read_whole_at: Instant,
+    /// The position of a database's log before the last complete read.
+    pub(super) log: Option<LogPosition>,
+    /// The number of bytes that the last read has copied.
+    copied: u64,
+    /// The number of the last scan that found the file.
+    pub(super) scan: u64,
+}
+
+impl Content {
+    pub(super) fn new() -> Self {
+        Self {
+            stamp: None,
+            is_settled: false,
+            hides_changes: false,
+            used: Use::CLOSED,
+            is_database: false,
+            attributes: Attributes { mode: 0, owner: None, extended: Extended::default() },
+            extents: Vec::new(),
+            pages: Pages::default(),
+            hash: 0,
+            read_at: Instant::now(),
+            read_whole_at: Instant::now(),
+            log: None,
+            copied: 0,
+            scan: 0,
+        }
+    }
+
+    /// Returns whether the mirror certainly has the content of a file with this stamp.
+    pub(super) fn is_current(&self, stamp: FileStamp) -> bool {
+        self.stamp == Some(stamp) && self.is_settled && !self.hides_changes
+    }
+
+    /// Returns whether the file can change at any time without a new stamp.
+    pub(super) fn may_hide_changes(&self) -> bool {
+        self.used.may_be_mapped || self.used.times.hide_changes(self.is_database)
+    }
+
+    /// Makes the next scan read the whole file, unless no process could have had it mapped at the last read.
+    pub(super) fn distrust(&mut self) {
+        if self.used.times != Times::Exact {
+            self.is_settled = false;
+            self.log = None;
+        }
+    }
+
+    /// Returns whether the file has changed, and probably in few pages.
+    pub(super) fn has_few_changes(&self, now: FileStamp) -> bool {
+        self.copied <= FEW_BYTES && self.stamp.is_some_and(|was| was != now && now.size <= was.size + FEW_BYTES)
+    }
+
+    /// Reads the file, whose stamp was taken just now, and copies the pages that differ. Returns the number of bytes
+    /// copied. `written` has all bytes that were overwritten since the last read, if they are known.
+    pub(super) fn read(
+        &mut self,
+        store: &mut Store,
+        file: &File,
+        (stamp, mut written): (FileStamp, Option<RangeSet<u64>>),
+        reader: &mut Reader,
+        must_stop: &dyn Fn() -> bool,
+    ) -> Result<u64, Unread> {
+        self.stamp = None;
+        let extents = extent::of(file, stamp.size);
+        if let Some(written) = &mut written {
+            // The end of the file, or a hole, may have moved.
+            let (old, new): (RangeSet<u64>, RangeSet<u64>) =
+                (data_in(&self.extents).collect(), data_in(&extents).collect());
+            written.extend(
+                old.iter().flat_map(|bytes| new.gaps(bytes)).chain(new.iter().flat_map(|bytes| old.gaps(bytes))),
+            );
+        }
+        self.arrange(store, extents)?;
+        let is_wanted = |chunk: &&mut Chunk| written.as_ref().is_none_or(|written| written.overlaps(&chunk.bytes()));
+        let chunks = self.pages.chunks().iter_mut().filter(is_wanted).collect();
+        let copied = reader.read(store, file, stamp.size, chunks, must_stop)?;
+        self.hash = self.pages.hash(store);
+        self.stamp = Some(stamp);
+        self.read_at = Instant::now();
+        if written.is_none() {
+            self.read_whole_at = self.read_at;
+        }
+        self.copied = copied;
+        Ok(copied)
+    }
+
+    /// Gives the file these extents, with room for them in the store.
+    pub(super) fn arrange(&mut self, store: &mut Store, extents: Vec<Extent>) -> Result<(), Unread> {
+        let chunks = chunks_of(&extents).map_err(Unread::Source)?;
+        store.resize(self.data_bytes(), bytes_of(&extents)).map_err(Unread::Store)?;
+        self.extents = extents;
+        self.pages.arrange(store, &chunks);
+        Ok(())
+    }
+
+    /// Returns the size of the file, in bytes.
+    pub(super) fn size(&self) -> u64 {
+        self.stamp.map_or(0, |stamp| stamp.size)
+    }
+
+    /// Returns the number of bytes outside holes.
+    pub(super) fn data_bytes(&self) -> u64 {
+        bytes_of(&self.extents)
+    }
+}
+
+/// Returns the bytes of a file that are not holes.
+pub(super) fn data_in(extents: &[Extent]) -> impl Iterator<Item = Range<u64>> {
+    extents.iter().filter(|extent| extent.length > 0).map(|extent| extent.offset..extent.offset + extent.length)
+}
+
+/// Returns the numbers of the pages that are not holes.
+pub(super) fn pages_in(extents: &[Extent]) -> RangeSet<u64> {
+    data_in(extents).map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE)).collect()
+}
+
+fn bytes_of(extents: &[Extent]) -> u64 {
+    extents.iter().map(|extent| extent.length).sum()
+}
+
+/// Returns the numbers of the chunks that contain data, in order.
+fn chunks_of(extents: &[Extent]) -> io::Result<Vec<u32>> {
+    let number = |offset: u64| u32::try_from(offset / CHUNK_BYTES as u64).map_err(|_| io::ErrorKind::FileTooLarge);
+    let mut chunks = Vec::new();
+    for Extent { offset, length } in extents.iter().filter(|extent| extent.length > 0) {
+        chunks.extend(number(*offset)?..=number(offset + length - 1)?);
+    }
+    chunks.dedup();
+    Ok(chunks)
+}

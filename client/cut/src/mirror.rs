@@ -1,0 +1,415 @@
+//! The mirror of a state, and the scans that bring it up to date.
+
+mod quiet;
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use cairn_store::segment::Kind;
+use rustix::fs::{FileType, Stat, fstat, stat};
+
+pub use self::quiet::Unconfirmed;
+use super::content::Content;
+use super::handles::{Handles, WritingProcess};
+use super::pages::Store;
+use super::reader::{Reader, Unread};
+use super::source::{ENTRIES_MAX, Source};
+use super::stamp::{self, FileStamp, Inode, await_tick};
+use super::survey::Survey;
+use crate::fold::LogPosition;
+use cairn_client_files::sqlite::{is_database, is_in_unjournaled_write};
+use cairn_client_files::tree::walk::open_root;
+use cairn_client_files::tree::{Accounts, Attributes, Found, shown};
+use cairn_client_protocol::fault::{Fault, FileFault};
+
+/// Files whose stamps or logs show no change are read again after this time, at this average rate in bytes a second.
+const AUDIT_AFTER: Duration = Duration::from_secs(600);
+const AUDIT_BYTES_PER_SECOND: u64 = 4 << 20;
+/// Longest time for which an unused rate of the audit is saved up.
+const AUDIT_BURST: Duration = Duration::from_secs(60);
+/// Maximum number of entries in a state that every pause walks twice.
+const WALKED_TWICE_MAX: usize = 512;
+
+/// The reason why a scan has not produced a cut.
+#[derive(Debug)]
+pub enum Dropped {
+    /// This entry changed during the scan.
+    Changed(PathBuf),
+    /// This SQLite database has no journal, and is in the middle of a write.
+    Unjournaled(PathBuf),
+    /// The [`Limit`] was reached.
+    Stopped,
+    /// The mirror could not be written.
+    Store(io::Error),
+    /// The state could not be read.
+    Unread(Fault),
+}
+
+/// A callback that returns true once a scan must stop.
+pub type Limit<'a> = dyn Fn() -> bool + 'a;
+
+/// A directory, file or link, with its path relative to [`Source::folder`].
+#[derive(Debug)]
+pub(super) struct MirrorEntry {
+    pub(super) path: Vec<u8>,
+    pub(super) stat: Stat,
+    pub(super) is_followed: bool,
+    pub(super) body: Body,
+}
+
+#[derive(Debug)]
+pub(super) enum Body {
+    Folder(Attributes),
+    Link {
+        attributes: Attributes,
+        target: Vec<u8>,
+        leads_out: bool,
+    },
+    /// A regular file. Its [`Content`] is that of its inode.
+    File,
+    /// A named pipe or a device, which holds no data and is not saved.
+    Special(FileType),
+}
+
+/// A private copy of a state.
+#[derive(Debug)]
+pub struct Mirror {
+    pub(super) source: Source,
+    pub(super) store: Store,
+    /// The entries that the last scan found, in its order.
+    pub(super) entries: Vec<MirrorEntry>,
+    pub(super) contents: HashMap<Inode, Content>,
+    /// The stamps and hashes of the entries when the state was last made durable.
+    pub(super) synced: HashMap<Inode, (FileStamp, u128)>,
+    pub(super) warnings: Vec<String>,
+    survey: Survey,
+    accounts: Accounts,
+    reader: Reader,
+    scans: u64,
+    /// The time just before the last scan, since 1970.
+    scanned_at: Duration,
+    /// The time after which an unchanged file is audited.
+    pub(super) audit_after: Duration,
+    /// The time up to which the audit has used its rate.
+    audited_until: Instant,
+}
+
+/// The inputs and the result of one scan.
+struct Scan<'a> {
+    handles: &'a Handles,
+    must_stop: &'a Limit<'a>,
+    /// Whether the scan only prepares a cut, so that files may change meanwhile.
+    is_ahead: bool,
+    is_paused: bool,
+    copied: u64,
+}
+
+impl Mirror {
+    /// Creates an empty mirror that keeps its pages in `store`, an empty file.
+    pub fn new(source: Source, store: File) -> io::Result<Self> {
+        Ok(Self {
+            source,
+            store: Store::new(store)?,
+            entries: Vec::new(),
+            contents: HashMap::new(),
+            synced: HashMap::new(),
+            warnings: Vec::new(),
+            survey: Survey::default(),
+            accounts: Accounts::default(),
+            reader: Reader::new(),
+            scans: 0,
+            scanned_at: Duration::ZERO,
+            audit_after: AUDIT_AFTER,
+            audited_until: Instant::now(),
+        })
+    }
+
+    /// Returns the state that is mirrored.
+    pub fn source(&self) -> &Source {
+        &self.source
+    }
+
+    /// Returns the files as the last scan found them.
+    pub fn survey(&self) -> &Survey {
+        &self.survey
+    }
+
+    /// Copies what has changed while the program runs, so that a pause has less to do. Also audits some files that
+    /// seem unchanged. Returns the number of bytes copied.
+    pub fn read_ahead(&mut self, handles: &Handles, must_stop: &Limit<'_>) -> Result<u64, Dropped> {
+        let mut scan = Scan { handles, must_stop, is_ahead: true, is_paused: false, copied: 0 };
+        self.scan(&mut scan).map(|()| scan.copied)
+    }
+
+    /// Makes the next scan compare the bytes of each file whose stamp is no proof. A last cut has no audit after it.
+    pub fn distrust_stamps(&mut self) {
+        self.contents.values_mut().for_each(Content::distrust);
+    }
+
+    /// Takes a cut: scans the state, and checks that nothing has changed since `handles` were taken. `is_paused`
+    /// states whether their processes have been stopped since then.
+    pub fn cut(&mut self, handles: &Handles, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
+        await_tick(handles.at);
+        let begun = Instant::now();
+        self.scan(&mut Scan { handles, must_stop, is_ahead: false, is_paused, copied: 0 })?;
+        if is_paused && self.entries.len() > WALKED_TWICE_MAX && self.has_held_still(handles.at, begun) {
+            return Ok(());
+        }
+        self.check(handles.at, is_paused, must_stop)
+    }
+
+    fn scan(&mut self, scan: &mut Scan<'_>) -> Result<(), Dropped> {
+        (self.scans, self.scanned_at) = (self.scans + 1, scan.handles.at);
+        self.reader.is_urgent = scan.is_paused;
+        self.entries.clear();
+        self.survey = Survey::default();
+        if self.source.kind == Kind::Tree {
+            let root = self.folder(open_root(&self.source.path), b"", false);
+            self.entries.push(root.map_err(|error| self.failed(b"", error))?);
+        }
+        self.walk(&mut |mirror, found| match mirror.add(scan, found) {
+            Err(Dropped::Changed(_)) if scan.is_ahead => Ok(()),
+            added => added,
+        })?;
+        let scans = self.scans;
+        for (_, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
+            // Giving up all room cannot fail.
+            let _ = gone.arrange(&mut self.store, Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Visits each entry of the state, except the indexes of the databases in the survey.
+    fn walk(&mut self, visit: &mut dyn FnMut(&mut Self, &Found<'_>) -> Result<(), Dropped>) -> Result<(), Dropped> {
+        let mut visited = Ok(());
+        let walked = self.source.clone().walk(&mut |found| {
+            if found.kind() != FileType::RegularFile || !self.survey.is_index(found.path) {
+                visited = visit(self, found);
+            }
+            if visited.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        walked.map_err(|unread| Dropped::Unread(unread.into_fault(self.source.folder())))?;
+        visited
+    }
+
+    fn add(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<(), Dropped> {
+        if (scan.must_stop)() {
+            return Err(Dropped::Stopped);
+        }
+        if self.entries.len() >= ENTRIES_MAX {
+            return Err(Dropped::Unread(self.source.too_many_entries()));
+        }
+        let entry =
+            |stat, body| MirrorEntry { path: found.path.to_vec(), stat, is_followed: found.is_followed(), body };
+        let added = match found.kind() {
+            FileType::RegularFile => Ok(entry(self.file(scan, found)?, Body::File)),
+            FileType::Directory => self.folder(found.open(), found.path, found.is_followed()),
+            FileType::Symlink => found.target().map(|target| {
+                let attributes = Attributes::of(&found.stat, &mut self.accounts);
+                entry(found.stat, Body::Link { attributes, leads_out: found.leads_out(&target), target })
+            }),
+            kind => Ok(entry(found.stat, Body::Special(kind))),
+        };
+        self.entries.push(added.map_err(|error| self.failed(found.path, error))?);
+        Ok(())
+    }
+
+    fn folder(&mut self, opened: io::Result<File>, path: &[u8], is_followed: bool) -> io::Result<MirrorEntry> {
+        let folder = opened?;
+        let stat = fstat(&folder)?;
+        let body = Body::Folder(Attributes::read(&folder, &mut self.accounts)?);
+        Ok(MirrorEntry { path: path.to_vec(), stat, is_followed, body })
+    }
+
+    /// Brings a regular file up to date, and returns the metadata that belongs to its content.
+    fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<Stat, Dropped> {
+        let stamp = FileStamp::of(&found.stat);
+        let mut content = self.contents.remove(&stamp.inode).unwrap_or_else(Content::new);
+        let updated = self.update(scan, found, &mut content);
+        content.scan = self.scans;
+        if updated.is_ok() {
+            self.survey.add(&self.source, found.path, stamp, content.used, content.is_database);
+        }
+        self.contents.insert(stamp.inode, content);
+        updated.map(|()| found.stat)
+    }
+
+    fn update(&mut self, scan: &mut Scan<'_>, found: &Found<'_>, content: &mut Content) -> Result<(), Dropped> {
+        let stamp = FileStamp::of(&found.stat);
+        if content.scan == self.scans && content.stamp == Some(stamp) {
+            // Another name of the same file.
+            return Ok(());
+        }
+        if content.scan == self.scans && !scan.is_ahead {
+            // The file has changed between two of its names, or two files have the same inode number.
+            return Err(Dropped::Changed(self.path_of(found.path)));
+        }
+        let own_use = scan.handles.own_use(&found.stat);
+        let is_current = content.is_current(stamp) && !own_use.is_some_and(|used| used.may_be_mapped);
+        let is_audited = (is_current || content.log.is_some()) && scan.is_ahead && self.audits(content);
+        if is_audited {
+            content.log = None;
+        }
+        let is_skipped = is_current && !is_audited;
+        // An encrypted database is recognised only once it has a log, and a lock changes no times.
+        if is_skipped && !content.is_database && self.source.kind == Kind::Tree {
+            content.used = scan.handles.use_after(&found.stat, content.used);
+            return Ok(());
+        }
+        if let Some(used) = own_use.filter(|_| scan.is_ahead && !is_audited && content.has_few_changes(stamp))
+            && !stamp.is_settled(scan.handles.at, true)
+        {
+            // The pause must read this file in any case. Its changed hash ensures that there is a pause.
+            (content.used, content.is_settled, content.hash) = (used, false, 0);
+            return Ok(());
+        }
+        let (path, hash) = (self.path_of(found.path), content.hash);
+        let file = self.open(found)?;
+        content.is_database = is_database(&path, &file);
+        if content.is_database && !scan.is_ahead && is_in_unjournaled_write(&path, &file) {
+            return Err(Dropped::Unjournaled(path));
+        }
+        if is_skipped {
+            content.used = scan.handles.use_after(&found.stat, content.used);
+            // The next round of the log overwrites an old position sooner.
+            if content.log.is_some() && !scan.is_ahead {
+                let now = LogPosition::read(&path, &file, None).map(|(now, _)| now);
+                content.log = now.filter(|_| has_stamp(&file, stamp)).or(content.log.take());
+            }
+            return Ok(());
+        }
+        content.stamp = None;
+        content.used = scan.handles.use_of(&found.stat, &file);
+        // SQLite writes synchronously, so none of its writes is under way during a pause.
+        let may_be_writing = content.used.is_open() && !(scan.is_paused && content.is_database);
+        content.is_settled = !content.may_hide_changes() && stamp.is_settled(scan.handles.at, may_be_writing);
+        content.attributes =
+            Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
+        scan.copied += self.read(content, found, &file, scan.must_stop)?;
+        if is_audited && is_current && content.hash != hash && has_stamp(&file, stamp) {
+            content.hides_changes = true;
+            tracing::warn!(
+                "{} has changed although its times have not: it is now read for every cut",
+                path.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Opens the file that the walk has found, unless another one has replaced it.
+    fn open(&self, found: &Found<'_>) -> Result<File, Dropped> {
+        let file = found.open().map_err(|error| self.failed(found.path, error))?;
+        let is_same = fstat(&file).is_ok_and(|opened| stamp::inode(&opened) == stamp::inode(&found.stat));
+        if is_same { Ok(file) } else { Err(Dropped::Changed(self.path_of(found.path))) }
+    }
+
+    fn read(
+        &mut self,
+        content: &mut Content,
+        found: &Found<'_>,
+        file: &File,
+        must_stop: &Limit<'_>,
+    ) -> Result<u64, Dropped> {
+        let earlier = content.log.take();
+        let follows_log = content.is_database && content.used.is_open() && !content.hides_changes;
+        let log = follows_log.then(|| LogPosition::read(&self.path_of(found.path), file, earlier.as_ref()));
+        let (log, written) = log.flatten().unzip();
+        let known = (FileStamp::of(&found.stat), written.flatten());
+        let read = content.read(&mut self.store, file, known, &mut self.reader, must_stop);
+        content.log = log.filter(|_| read.is_ok());
+        read.map_err(|unread| match unread {
+            Unread::Source(error) => self.failed(found.path, error),
+            Unread::Store(error) => Dropped::Store(error),
+            Unread::Stopped => Dropped::Stopped,
+        })
+    }
+
+    /// Returns whether to read a file that seems unchanged, and charges the audit's rate for it.
+    fn audits(&mut self, content: &Content) -> bool {
+        let now = Instant::now();
+        let is_due = now - content.read_whole_at >= self.audit_after && self.audited_until <= now;
+        if is_due {
+            let unused = (now - self.audited_until).min(AUDIT_BURST);
+            let cost = Duration::from_millis(content.data_bytes() / (AUDIT_BYTES_PER_SECOND / 1000));
+            self.audited_until = now - unused + cost;
+        }
+        is_due
+    }
+
+    /// Returns whether the scan that has `begun` then has certainly found the state as of `since`. A file that it has not
+    /// read may have changed after the scan passed it, which does no harm.
+    fn has_held_still(&self, since: Duration, begun: Instant) -> bool {
+        self.entries.iter().all(|entry| {
+            let (stamp, content) = (FileStamp::of(&entry.stat), self.contents.get(&stamp::inode(&entry.stat)));
+            let was_read =
+                matches!(entry.body, Body::Folder(_)) || content.is_some_and(|content| content.read_at >= begun);
+            let is_same = || stat(self.path_of(&entry.path)).is_ok_and(|now| FileStamp::of(&now) == stamp);
+            let has_other_writer = content.is_some_and(|content| content.used.writer == WritingProcess::Other);
+            stamp.changed <= since
+                && !has_other_writer
+                && (!was_read || stamp.changed.subsec_nanos() > 0 && is_same())
+        })
+    }
+
+    /// Walks the state again, and checks that it is still as the scan found it and has not changed after `since`.
+    fn check(&mut self, since: Duration, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
+        let mut at = usize::from(self.source.kind == Kind::Tree);
+        self.walk(&mut |mirror, found| {
+            let changed = |mirror: &Self| Dropped::Changed(mirror.path_of(found.path));
+            let entry =
+                mirror.entries.get(at).filter(|entry| entry.path == found.path).ok_or_else(|| changed(mirror))?;
+            at += 1;
+            let (was, now) = (FileStamp::of(&entry.stat), FileStamp::of(&found.stat));
+            // The times of a directory also change with its excluded entries.
+            let has_times = matches!(entry.body, Body::File | Body::Link { .. });
+            let is_recent = since < now.changed && now.changed <= stamp::now();
+            if was.inode != now.inode
+                || has_times && (was != now || is_recent)
+                || mirror.differs(found, is_paused, must_stop)?
+            {
+                return Err(changed(mirror));
+            }
+            if must_stop() { Err(Dropped::Stopped) } else { Ok(()) }
+        })?;
+        self.entries.get(at).map_or(Ok(()), |gone| Err(Dropped::Changed(self.path_of(&gone.path))))
+    }
+
+    /// Reads a file again if a running process may have mapped it, and returns whether its bytes have changed.
+    fn differs(&mut self, found: &Found<'_>, is_paused: bool, must_stop: &Limit<'_>) -> Result<bool, Dropped> {
+        let inode = stamp::inode(&found.stat);
+        let is_exposed = |content: &Content| {
+            content.may_hide_changes() && (!is_paused || content.used.writer == WritingProcess::Other)
+        };
+        if !self.contents.get(&inode).is_some_and(is_exposed) {
+            return Ok(false);
+        }
+        let file = self.open(found)?;
+        let Some(mut content) = self.contents.remove(&inode) else { return Ok(false) };
+        let copied = self.read(&mut content, found, &file, must_stop);
+        self.contents.insert(inode, content);
+        Ok(copied? > 0)
+    }
+
+    pub(super) fn path_of(&self, path: &[u8]) -> PathBuf {
+        if path.is_empty() { self.source.path.clone() } else { self.source.folder().join(shown(path)) }
+    }
+
+    fn failed(&self, path: &[u8], error: io::Error) -> Dropped {
+        // The entry has vanished, has shrunk, or was replaced by a link.
+        let is_change =
+            matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::NotADirectory)
+                || matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENXIO | libc::ESTALE));
+        match is_change {
+            true => Dropped::Changed(self.path_of(path)),
+            false => Dropped::Unread(FileFault::new("read", &self.path_of(path), &error).into()),
+        }
+    }
+}
+
+fn has_stamp(file: &File, stamp: FileStamp) -> bool {
+    fstat(file).is_ok_and(|now| FileStamp::of(&now) == stamp)
+}

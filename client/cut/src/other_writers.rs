@@ -1,0 +1,146 @@
+//! The search for processes that write a state after its program has ended.
+//!
+//! File leases show an open file across all namespaces, and /proc names its process if that is visible. A process that
+//! closes its files between two writes shows only by its changes, so a recently changed state is watched until it is quiet.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use cairn_client_agent::machine::OtherWriter;
+use cairn_client_files::tree::shown;
+use rustix::fs::{AtFlags, CWD, StatxFlags, fstat, makedev, statx};
+
+use super::handles::{Handles, WritingProcess};
+use super::source::Source;
+use super::stamp::{self, FileStamp, Inode};
+use super::survey::Survey;
+
+/// The position of the start time in `/proc/PID/stat`, after the name, and its unit.
+const START_FIELD: usize = 19;
+const TICK_MILLIS: u64 = 10;
+
+type Files<'a> = BTreeMap<&'a [u8], (FileStamp, WritingProcess)>;
+
+/// Returns a process that has a file open for writing, has changed one since the survey `saved`, or changes one before the
+/// state has been unchanged for the time `quiet`. Blocks.
+///
+/// `launched` is the time since boot from which the command may have had another process start the program, if it may have.
+pub fn find_writer(
+    source: &Source,
+    saved: Option<&Survey>,
+    quiet: Duration,
+    launched: Option<Duration>,
+) -> Option<OtherWriter> {
+    let logs = own_logs();
+    let survey = || Survey::of(source, &Handles::of(&[]));
+    let (begun, first) = (stamp::now(), survey());
+    let last_change = files_of(&first, &logs).values().map(|(stamp, _)| stamp.changed).max().unwrap_or_default();
+    let hashes = first.hash_open(source);
+    // The times do not show when a store into a memory map was made.
+    let quiet_at = if hashes.is_empty() { last_change.min(begun) } else { begun } + quiet;
+    let second = (begun < quiet_at).then(|| {
+        thread::sleep(quiet_at.saturating_sub(stamp::now()).min(quiet));
+        survey()
+    });
+    let (before, now) =
+        (files_of(saved.unwrap_or(&first), &logs), files_of(second.as_ref().unwrap_or(&first), &logs));
+    let path_of = |path: &[u8]| source.folder().join(shown(path));
+    let differs = |path: &&&[u8]| before.get(*path).map(|file| file.0) != now.get(*path).map(|file| file.0);
+    let changed = now.keys().chain(before.keys()).find(differs).map(|path| path_of(path));
+    let Some((process, path)) = find_holder(&now) else {
+        let description = format!("another process still writes {}", changed?.display());
+        return Some(OtherWriter { description, is_idle: false, may_be_program: launched.is_some() });
+    };
+    let started = process.as_deref().and_then(start_of);
+    let may_be_program = launched.is_some_and(|launched| started.is_none_or(|started| launched <= started));
+    let process = process.as_deref().map_or_else(|| "another process".into(), describe);
+    let description = format!("{process} still has {} open for writing", path_of(path).display());
+    Some(OtherWriter { description, is_idle: changed.is_none() && hashes == first.hash_open(source), may_be_program })
+}
+
+/// Returns the files of a survey, except for `logs`.
+fn files_of<'a>(survey: &'a Survey, logs: &[Inode]) -> Files<'a> {
+    let files = survey.files().filter(|(_, stamp, _)| !logs.contains(&stamp.inode));
+    files.map(|(path, stamp, writer)| (path, (stamp, writer))).collect()
+}
+
+/// Returns the files that receive the output of this process, directly or through a program like `tee`.
+fn own_logs() -> Vec<Inode> {
+    let outputs = [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten();
+    let mut logs: Vec<Inode> = outputs.map(|output| stamp::inode(&output)).collect();
+    let pipes: Vec<PathBuf> = logs.iter().map(|(_, number)| format!("pipe:[{number}]").into()).collect();
+    let readers =
+        processes().filter(|process| fs::read_link(process.join("fd/0")).is_ok_and(|input| pipes.contains(&input)));
+    logs.extend(readers.flat_map(|reader| Handles::written_by(&reader)));
+    logs
+}
+
+/// Returns a file that is open for writing, with the youngest process that has one open, if that is visible.
+fn find_holder<'a>(files: &Files<'a>) -> Option<(Option<PathBuf>, &'a [u8])> {
+    let unproven = files.iter().filter(|(_, (_, writer))| *writer != WritingProcess::None);
+    let unproven: BTreeMap<Inode, &[u8]> = unproven.map(|(path, (stamp, _))| (stamp.inode, *path)).collect();
+    if unproven.is_empty() {
+        return None;
+    }
+    let visible = processes().filter_map(|process| {
+        let path = Handles::written_by(&process).find_map(|inode| unproven.get(&inode))?;
+        Some((Some(process), *path))
+    });
+    let hidden = || files.iter().find(|(_, (_, writer))| *writer == WritingProcess::Other);
+    visible.max_by_key(|(process, _)| process.as_deref().and_then(start_of)).or_else(|| Some((None, *hidden()?.0)))
+}
+
+/// Returns the time since boot by which a process had started.
+fn start_of(process: &Path) -> Option<Duration> {
+    let stat = fs::read_to_string(process.join("stat")).ok()?;
+    let ticks: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(START_FIELD)?.parse().ok()?;
+    Some(Duration::from_millis((ticks + 1) * TICK_MILLIS))
+}
+
+/// The processes that had files open for writing on a mount. After the unmount, the files below do not show them.
+#[derive(Clone, Debug, Default)]
+pub struct MountWriters {
+    device: u64,
+    processes: Vec<PathBuf>,
+}
+
+impl MountWriters {
+    /// Finds the writers of the mount at `path`, without a request to its file system.
+    pub fn at(path: &Path) -> Self {
+        let device_of = |path: &Path| {
+            let root = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+            Some(makedev(root.stx_dev_major, root.stx_dev_minor))
+        };
+        // Another process may have removed the mount.
+        let device = device_of(path).filter(|device| Some(*device) != path.parent().and_then(device_of));
+        let Some(device) = device else { return Self::default() };
+        Self { device, processes: processes().filter(|process| writes_to(process, device)).collect() }
+    }
+
+    /// Returns a process that still has its file open. The mount was at `path`.
+    pub fn find(&self, path: &Path) -> Option<OtherWriter> {
+        let process = describe(self.processes.iter().find(|process| writes_to(process, self.device))?);
+        let description = format!("{process} still has a file in {} open for writing", path.display());
+        // Its descriptor is dead, so a new run is safe beside it.
+        Some(OtherWriter { description, is_idle: true, may_be_program: false })
+    }
+}
+
+fn writes_to(process: &Path, device: u64) -> bool {
+    Handles::written_by(process).any(|(its_device, _)| its_device == device)
+}
+
+/// Returns the folders of all visible processes.
+fn processes() -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit))
+        .map(|entry| entry.path())
+}
+
+fn describe(process: &Path) -> String {
+    let name = fs::read_to_string(process.join("comm")).unwrap_or_default();
+    format!("process {} ({})", process.file_name().unwrap_or_default().display(), name.trim_end().escape_debug())
+}

@@ -1,0 +1,184 @@
+//! The bytes of the mirrored files. They share one file on the disk, and only a hash of each page is in memory.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use cairn_client_files::check_room;
+use rustix::rand::{GetRandomFlags, getrandom};
+use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_secret};
+
+/// The unit that is compared and copied, in bytes.
+const PAGE_BYTES: usize = 4096;
+/// The unit that is read and allocated. Its hashes and its place take 0.4 % of its size.
+pub(super) const CHUNK_BYTES: usize = 16 * PAGE_BYTES;
+const KEY_BYTES: usize = 192;
+
+type Hash = [u8; 16];
+/// The hash of a page that has not been copied.
+const UNKNOWN: Hash = [0; 16];
+
+/// The file with all pages, as an array of chunks.
+#[derive(Debug)]
+pub(super) struct Store {
+    file: File,
+    /// The secret of the hash, so that a program's clients cannot make two pages collide.
+    key: [u8; KEY_BYTES],
+    slots: u32,
+    free: Vec<u32>,
+    /// The number of bytes of data in all files.
+    bytes: u64,
+}
+
+impl Store {
+    pub(super) fn new(file: File) -> io::Result<Self> {
+        let mut key = [0; KEY_BYTES];
+        // A request of up to 256 bytes is never cut short.
+        getrandom(&mut key, GetRandomFlags::empty())?;
+        Ok(Self { file, key, slots: 0, free: Vec::new(), bytes: 0 })
+    }
+
+    /// Checks that the file system has room for a version with all data and `more` bytes.
+    pub(super) fn check_room(&self, more: u64) -> io::Result<()> {
+        check_room(&self.file, self.bytes.saturating_add(more))
+    }
+
+    /// Records that the data of a file changes from `before` to `after` bytes. Fails if the store and a version would
+    /// then not both fit, so the store never fills the disk that it shares with the node.
+    pub(super) fn resize(&mut self, before: u64, after: u64) -> io::Result<()> {
+        if after > before {
+            self.check_room((after - before).saturating_mul(2))?;
+        }
+        self.bytes = self.bytes - before + after;
+        Ok(())
+    }
+
+    pub(super) fn hasher(&self) -> Xxh3 {
+        Xxh3::with_secret(self.key)
+    }
+
+    pub(super) fn hash(&self, bytes: &[u8]) -> u128 {
+        xxh3_128_with_secret(bytes, &self.key)
+    }
+
+    fn allocate(&mut self) -> u32 {
+        self.free.pop().unwrap_or_else(|| {
+            self.slots += 1;
+            self.slots - 1
+        })
+    }
+}
+
+/// The pages of one file. Holes have none.
+#[derive(Debug, Default)]
+pub(super) struct Pages(Vec<Chunk>);
+
+/// A part of a file.
+#[derive(Debug)]
+pub(super) struct Chunk {
+    /// The position in its file, and that in the store.
+    index: u32,
+    slot: u32,
+    hashes: [Hash; CHUNK_BYTES / PAGE_BYTES],
+    /// A bit for each page that was copied since [`Pages::take_changes`].
+    changed: u16,
+}
+
+fn position(chunk: u32) -> u64 {
+    u64::from(chunk) * CHUNK_BYTES as u64
+}
+
+impl Chunk {
+    /// Returns the place of the chunk in its file, which may end earlier.
+    pub(super) fn bytes(&self) -> Range<u64> {
+        position(self.index)..position(self.index) + CHUNK_BYTES as u64
+    }
+
+    /// Copies the pages that differ from `bytes`, the chunk's content. Returns the number of bytes copied.
+    pub(super) fn update(&mut self, store: &Store, bytes: &[u8]) -> io::Result<usize> {
+        let mut hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
+        for (hash, page) in hashes.iter_mut().zip(bytes.chunks(PAGE_BYTES)) {
+            *hash = xxh3_128_with_secret(page, &store.key).to_le_bytes();
+        }
+        // A failed write leaves the chunk in an unknown state.
+        let before = std::mem::replace(&mut self.hashes, [UNKNOWN; CHUNK_BYTES / PAGE_BYTES]);
+        let differs: [bool; CHUNK_BYTES / PAGE_BYTES] =
+            std::array::from_fn(|page| hashes.get(page) != before.get(page));
+        self.changed |= differs.iter().rfold(0, |bits, differs| bits << 1 | u16::from(*differs));
+        let (mut start, mut copied) = (0, 0);
+        for run in differs.chunk_by(|one, other| one == other) {
+            let end = bytes.len().min(start + run.len() * PAGE_BYTES);
+            if let (Some(true), Some(changed)) = (run.first(), bytes.get(start..end)) {
+                store.file.write_all_at(changed, position(self.slot) + start as u64)?;
+                copied += changed.len();
+            }
+            start = end;
+        }
+        self.hashes = hashes;
+        Ok(copied)
+    }
+}
+
+impl Pages {
+    /// Keeps only the chunks in `wanted`, which is sorted, and adds the missing ones.
+    pub(super) fn arrange(&mut self, store: &mut Store, wanted: &[u32]) {
+        let unwanted = self.0.extract_if(.., |chunk| wanted.binary_search(&chunk.index).is_err());
+        store.free.extend(unwanted.map(|chunk| chunk.slot));
+        let kept = self.0.len();
+        self.0.reserve_exact(wanted.len() - kept);
+        for index in wanted.iter().copied() {
+            if self.0.get(..kept).unwrap_or_default().binary_search_by_key(&index, |chunk| chunk.index).is_err() {
+                let hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
+                self.0.push(Chunk { index, slot: store.allocate(), hashes, changed: 0 });
+            }
+        }
+        self.0.sort_unstable_by_key(|chunk| chunk.index);
+        self.0.shrink_to_fit();
+    }
+
+    pub(super) fn chunks(&mut self) -> &mut [Chunk] {
+        &mut self.0
+    }
+
+    /// Returns the bytes of the pages that were copied since the last call.
+    pub(super) fn take_changes(&mut self) -> Vec<Range<u64>> {
+        let mut changes = Vec::new();
+        for chunk in self.0.iter_mut().filter(|chunk| chunk.changed != 0) {
+            let changed = std::mem::take(&mut chunk.changed);
+            let pages = (0..u16::BITS).filter(|page| changed >> page & 1 == 1);
+            let starts = pages.map(|page| position(chunk.index) + u64::from(page) * PAGE_BYTES as u64);
+            for start in starts {
+                let bytes = changes.pop_if(|last: &mut Range<u64>| last.end == start).unwrap_or(start..start);
+                changes.push(bytes.start..start + PAGE_BYTES as u64);
+            }
+        }
+        changes
+    }
+
+    /// Fills `buffer` from this offset of the file. The range must be within the file.
+    pub(super) fn read(&self, store: &Store, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+        while !buffer.is_empty() {
+            let skipped = offset % CHUNK_BYTES as u64;
+            let (part, rest) = buffer.split_at_mut(buffer.len().min(CHUNK_BYTES - skipped as usize));
+            let at = self.0.binary_search_by_key(&(offset - skipped), |chunk| position(chunk.index));
+            match at.ok().and_then(|at| self.0.get(at)) {
+                Some(chunk) => store.file.read_exact_at(part, position(chunk.slot) + skipped)?,
+                None => part.fill(0),
+            }
+            offset += part.len() as u64;
+            buffer = rest;
+        }
+        Ok(())
+    }
+
+    /// Returns a hash of all pages and their positions.
+    pub(super) fn hash(&self, store: &Store) -> u128 {
+        let mut hasher = store.hasher();
+        for chunk in &self.0 {
+            hasher.update(&chunk.index.to_le_bytes());
+            hasher.update(chunk.hashes.as_flattened());
+        }
+        hasher.digest128()
+    }
+}

@@ -1,0 +1,113 @@
+//! The agent's handle to the command, which it controls through the guard.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairn_client_agent::host::{GuardMessage, GuardedCommand};
+use cairn_client_agent::machine::Ended;
+use cairn_client_protocol::lease::Term;
+use rustix::process::Pid;
+use tokio::process::Command;
+use tokio::sync::watch;
+
+use super::descendants;
+use super::link::GuardLink;
+use super::messages::AgentMessage;
+use super::pauser::{CurrentPauser, Guarded};
+use crate::process::MOUNT_EXIT_MAX;
+
+/// The application's command line.
+#[derive(Clone, Debug, Default)]
+pub struct Program {
+    /// The program and its arguments.
+    pub command: Vec<OsString>,
+    /// The working directory. It is kept as a path, because loading a version may replace the directory.
+    pub folder: PathBuf,
+    /// The signal with which the guard stops the command when the lease runs out.
+    pub stop_signal: i32,
+    /// The state's path, if the command runs on a mount.
+    pub mount: Option<PathBuf>,
+}
+
+/// The command's processes.
+#[derive(Debug)]
+struct Descendants;
+
+impl Guarded for Descendants {
+    fn processes(&self, guard: Pid) -> Vec<Pid> {
+        descendants::descendants(guard)
+    }
+}
+
+/// A running command. Dropping this kills it and all its descendants.
+pub struct GuardedChild {
+    link: GuardLink,
+    has_mount: bool,
+    /// The reason why this process had to kill the command in place of the guard.
+    guard_failure: Option<&'static str>,
+}
+
+impl GuardedChild {
+    /// Starts the guard, which starts the command in its folder or the nearest existing ancestor. `pauser` can pause the
+    /// command until this handle is dropped. Must be called on a thread that runs until this process exits.
+    pub async fn start(
+        program: &Program,
+        variables: &[(&str, OsString)],
+        lock: &Path,
+        terms: watch::Receiver<Term>,
+        pauser: CurrentPauser,
+    ) -> io::Result<Self> {
+        let mut guard = Command::new("/proc/self/exe");
+        guard
+            .arg0("cairn")
+            .args(["guard", "--lock"])
+            .arg(lock)
+            .args([Path::new("--folder"), &program.folder])
+            .args(program.mount.iter().flat_map(|mount| [Path::new("--mount"), mount]))
+            .args(["--agent", &std::process::id().to_string()])
+            .args(["--stop-signal", &program.stop_signal.to_string(), "--"])
+            .args(&program.command)
+            .envs(variables.iter().map(|(key, value)| (key, value)))
+            // The service manager watches this process, not the command.
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("WATCHDOG_USEC");
+        let link = GuardLink::start(guard, Descendants, terms, pauser).await?;
+        Ok(Self { link, has_mount: program.mount.is_some(), guard_failure: None })
+    }
+
+    /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
+    async fn destroy(&mut self) -> Ended {
+        self.link.kill_guard().await;
+        tokio::select! {
+            () = descendants::end(|_, _| {}) => {}
+            // A killed process that waits for an asynchronous fsync exits with the unmount, which follows.
+            () = tokio::time::sleep(MOUNT_EXIT_MAX), if self.has_mount => {}
+        }
+        Ended { code: None, signal: Some(rustix::process::Signal::KILL.as_raw()), left: 0 }
+    }
+}
+
+impl GuardedCommand for GuardedChild {
+    async fn next(&mut self) -> GuardMessage {
+        let failure = match self.link.next().await {
+            Ok(message) => return message,
+            Err(failure) => failure,
+        };
+        self.guard_failure.get_or_insert(failure);
+        // The guard died or hangs. Its death kills the command, but not the command's descendants.
+        GuardMessage::Ended(self.destroy().await)
+    }
+
+    async fn signal(&self, number: i32) {
+        self.link.send(AgentMessage::Signal(number)).await;
+    }
+
+    async fn kill(&self) {
+        self.link.send(AgentMessage::Kill).await;
+    }
+
+    fn guard_failure(&self) -> Option<&'static str> {
+        self.guard_failure
+    }
+}

@@ -1,0 +1,119 @@
+//! The agent's connection to a guard process: it carries terms, orders, pauses and reports.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream as StdStream;
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use cairn_client_agent::host::GuardMessage;
+use cairn_client_protocol::lease::{Alarm, Term};
+use rustix::process::Pid;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::net::unix::OwnedReadHalf;
+use tokio::process::{Child, Command};
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+
+use super::messages::{AgentMessage, GuardChannel, Line, PauseReport};
+use super::pauser::{CurrentPauser, Guarded, Pauser};
+
+/// Maximum number of unread reports from the guard, about the command and about pauses.
+const REPORTS_MAX: usize = 16;
+
+/// A running guard. Dropping this closes its socket.
+pub struct GuardLink {
+    reports: mpsc::Receiver<GuardMessage>,
+    tasks: [AbortHandle; 2],
+    orders: GuardChannel,
+    pauser: CurrentPauser,
+    guard: Child,
+    /// Fires when the guard should already have killed the command.
+    late: Arc<Alarm>,
+}
+
+impl GuardLink {
+    /// Starts a guard, and sends it each of the `terms`. `pauser` can pause the `guarded` processes until this link is
+    /// dropped.
+    pub async fn start(
+        mut guard: Command,
+        guarded: impl Guarded,
+        mut terms: watch::Receiver<Term>,
+        pauser: CurrentPauser,
+    ) -> io::Result<Self> {
+        let (own, theirs) = StdStream::pair()?;
+        own.set_nonblocking(true)?;
+        let guard = guard.stdin(OwnedFd::from(theirs)).process_group(0).spawn()?;
+        let (lines, orders) = UnixStream::from_std(own)?.into_split();
+        let orders = GuardChannel::new(orders);
+        let (late, term) = (Arc::new(Alarm::new()?), *terms.borrow_and_update());
+        extend(&orders, &late, term).await;
+        let extender = tokio::spawn(keep_extending(orders.clone(), Arc::clone(&late), terms)).abort_handle();
+        let (about_command, reports) = mpsc::channel(REPORTS_MAX);
+        let (about_pauses, pause_reports) = sync_channel(REPORTS_MAX);
+        let sorter = tokio::spawn(sort(lines, about_command, about_pauses)).abort_handle();
+        let pid = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+        pauser.set(Some(Pauser::new(pid, guarded, orders.clone(), pause_reports)));
+        Ok(Self { reports, tasks: [sorter, extender], orders, pauser, guard, late })
+    }
+
+    /// Waits for the guard's next message. The error says how the guard has failed. Cancel-safe.
+    pub async fn next(&mut self) -> Result<GuardMessage, &'static str> {
+        tokio::select! {
+            message = self.reports.recv() => message.ok_or("the guard process ended unexpectedly"),
+            _ = self.late.ring() => Err("the guard process missed the deadline of the lease"),
+        }
+    }
+
+    /// Sends a message to the guard.
+    pub async fn send(&self, order: AgentMessage) {
+        self.orders.send(order).await;
+    }
+
+    /// Kills the guard itself, and waits for its exit.
+    pub async fn kill_guard(&mut self) {
+        let _ = self.guard.start_kill();
+        let _ = self.guard.wait().await;
+    }
+}
+
+impl Drop for GuardLink {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(AbortHandle::abort);
+        self.pauser.set(None);
+    }
+}
+
+/// Sends a term to the guard. If the guard hangs or is suspended, `late` makes this process kill the command halfway
+/// between the guard's deadline and the end of the lease.
+async fn extend(orders: &GuardChannel, late: &Alarm, term: Term) {
+    // The kernel accepts any time value, so this cannot fail.
+    let _ = late.set(term.kill_at().after(term.span() / 20));
+    orders.extend(term).await;
+}
+
+/// Sends each new term to the guard, until the lease is lost.
+async fn keep_extending(orders: GuardChannel, late: Arc<Alarm>, mut terms: watch::Receiver<Term>) {
+    while terms.changed().await.is_ok() {
+        let term = *terms.borrow_and_update();
+        extend(&orders, &late, term).await;
+    }
+}
+
+/// Passes each line from the guard to its reader, until the guard exits. A pause thus ends in time even while the
+/// driver is busy.
+async fn sort(
+    socket: OwnedReadHalf,
+    about_command: mpsc::Sender<GuardMessage>,
+    about_pauses: SyncSender<(u64, PauseReport)>,
+) {
+    let mut lines = BufReader::new(socket).lines();
+    while let Some(line) = lines.next_line().await.ok().flatten().and_then(|line| serde_json::from_str(&line).ok()) {
+        // A report without a reader is dropped.
+        match line {
+            Line::Command(word) => drop(about_command.send(word).await),
+            Line::Pause(number, report) => drop(about_pauses.try_send((number, report))),
+        }
+    }
+}

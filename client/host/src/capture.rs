@@ -1,0 +1,362 @@
+//! Reads the state for the machine: looks at it, and takes cuts. The work runs on blocking threads.
+//!
+//! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
+//! - `mounted`: takes the cuts of `--capture mount` and `--sync` instead; `staged`: a version that is ready to be saved;
+//! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
+
+pub(crate) mod copy;
+pub(crate) mod cutter;
+pub(crate) mod mounted;
+mod series;
+pub(crate) mod side_file;
+pub(crate) mod sqlite;
+pub(crate) mod staged;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_client_agent::host::Fingerprint;
+use cairn_client_agent::machine::{Capture, Cut, Look, OtherWriter, Print, Writer};
+use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Survey, find_writer, probe_file_system};
+use cairn_client_files::tree::image::Index;
+use cairn_client_guard::pauser::{CurrentPauser, Pauser};
+use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_protocol::lease::Moment;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::load::NewestVersion;
+use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
+use cairn_store::segment::Kind;
+use tokio_util::sync::CancellationToken;
+
+use cutter::{CaptureSetup, CutRequest, Cutter};
+use series::{Series, Staging};
+use side_file::SideFiles;
+use staged::{Content, Staged};
+
+/// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of different warnings about the state that are logged.
+const WARNINGS_MAX: usize = 64;
+
+/// The agent's knowledge of the files of its state.
+#[derive(Debug)]
+pub(crate) struct StateReader {
+    setup: CaptureSetup,
+    pauser: CurrentPauser,
+    known: Mutex<KnownFiles>,
+    history: Mutex<Arc<CutHistory>>,
+    /// Whether the cluster is known to store patches and images.
+    takes_patches: AtomicBool,
+    side_files: Mutex<SideFiles>,
+    /// The warnings that have been logged.
+    warned: Mutex<BTreeSet<String>>,
+}
+
+/// The earlier cuts, on which the next one builds. A thread that writes to the spool holds these locks meanwhile.
+#[derive(Debug, Default)]
+struct CutHistory {
+    cutter: Mutex<Cutter>,
+    /// Locked after the cutter.
+    series: Mutex<Series>,
+}
+
+#[derive(Debug, Default)]
+struct KnownFiles {
+    /// The files of the newest version. It is empty if they are unknown.
+    newest: Arc<Survey>,
+    /// The files of the save in progress.
+    inspected: Arc<Survey>,
+    /// The time of that save's inspection, since 1970.
+    inspected_at: Duration,
+    /// The same for the last save that has succeeded, and has therefore synced the state.
+    synced_at: Duration,
+    /// The processes under which the last mount was closed.
+    mount_writers: MountWriters,
+    /// The first start of the command, since boot.
+    launched: Option<Duration>,
+    /// Whether the command was seen to write the state itself, so that it is no mere client of the program.
+    is_own_writer: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs `work` on a blocking thread. Its argument reports whether the future has been dropped.
+async fn blocking<T: Send + 'static>(work: impl FnOnce(&Limit<'_>) -> T + Send + 'static) -> Result<T, Fault> {
+    let cancelled = CancellationToken::new();
+    let _cancel = cancelled.clone().drop_guard();
+    let done = tokio::task::spawn_blocking(move || work(&|| cancelled.is_cancelled())).await;
+    done.map_err(|error| FileFault::other(format!("cannot read the state: {error}")).into())
+}
+
+impl StateReader {
+    pub(super) fn new(setup: CaptureSetup) -> Self {
+        if !setup.capture.is_mounted()
+            && !setup.has_snapshot
+            && let Some(warning) = probe_file_system(setup.state.path())
+        {
+            tracing::warn!("{warning}");
+        }
+        Self {
+            setup,
+            pauser: CurrentPauser::default(),
+            known: Mutex::default(),
+            history: Mutex::default(),
+            takes_patches: AtomicBool::default(),
+            side_files: Mutex::default(),
+            warned: Mutex::default(),
+        }
+    }
+
+    fn history(&self) -> Arc<CutHistory> {
+        Arc::clone(&lock(&self.history))
+    }
+
+    /// Returns the place for the means to pause the running command.
+    pub(super) fn pauser(&self) -> CurrentPauser {
+        self.pauser.clone()
+    }
+
+    /// Returns whether the state is a directory, and [`StateReader::inherit`] has not been called for its series.
+    pub(super) fn seeks_layout(&self) -> bool {
+        self.setup.state.kind() == Some(Kind::Tree)
+            && self.history().series.try_lock().is_ok_and(|series| !series.has_inherited)
+    }
+
+    /// Continues the layout of the newest version, if that is an image with this index.
+    pub(super) async fn inherit(self: &Arc<Self>, index: Option<Index>) {
+        self.with_series(move |series| series.inherit(index.as_ref())).await;
+    }
+
+    /// Records that the next cut does not follow the last one that was saved.
+    pub(super) async fn end_series(self: &Arc<Self>) {
+        self.with_series(|series| *series = Series::default()).await;
+    }
+
+    /// Changes the series, once a cut that is being staged has noticed that it is no longer needed.
+    async fn with_series(self: &Arc<Self>, change: impl FnOnce(&mut Series) + Send + 'static) {
+        let history = self.history();
+        if let Ok(mut series) = history.series.try_lock() {
+            return change(&mut series);
+        }
+        // A change that is lost costs one failed save: the node refuses a patch of another version than the newest.
+        let _ = blocking(move |_| change(&mut lock(&history.series))).await;
+    }
+
+    /// Records the files from which a command starts as those of the newest version. If that is a cut, it is unknown
+    /// which of them were open.
+    pub(super) async fn begin_run(&self, has_closed_version: bool) {
+        let source =
+            (has_closed_version && self.setup.capture == Capture::Auto).then(|| self.setup.state.source()).flatten();
+        let handles = Handles::of(&[]);
+        lock(&self.known).launched.get_or_insert(Moment::now().since_boot());
+        // The command has not mapped any file yet.
+        lock(&self.known).synced_at = handles.at;
+        let surveyed = blocking(move |_| source.map(|source| Survey::of(&source, &handles).closed())).await;
+        lock(&self.known).newest = Arc::new(surveyed.ok().flatten().unwrap_or_default());
+    }
+
+    /// Records that the files of the last inspection or cut are now those of the newest version.
+    pub(super) fn set_saved(&self, are_in_use: bool) {
+        let mut known = lock(&self.known);
+        known.synced_at = known.inspected_at;
+        if are_in_use || known.inspected.writer() != Writer::Open {
+            known.newest = Arc::clone(&known.inspected);
+        }
+    }
+
+    /// Lets the next cut begin with a new mirror. The old one is deleted once no cut in progress uses it.
+    pub(super) fn forget_cuts(&self) {
+        let history = std::mem::take(&mut *lock(&self.history));
+        tokio::task::spawn_blocking(move || drop(history));
+    }
+
+    /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
+    pub(super) async fn look(self: &Arc<Self>, is_for_save: bool) -> Option<Look> {
+        let print = if self.setup.state.is_blank() { None } else { self.setup.state.look().await }?;
+        let reader = Arc::clone(self);
+        let looked = blocking(move |_| reader.survey(print, is_for_save)).await;
+        Some(looked.ok().flatten().unwrap_or(Look::new(print, Writer::Unknown)))
+    }
+
+    fn survey(&self, mut print: Print, is_for_save: bool) -> Option<Look> {
+        let (source, pauser) = (self.setup.state.source()?, self.pauser.get());
+        let handles = Handles::of(&pauser.as_deref().map(Pauser::processes).unwrap_or_default());
+        let is_begun = self.history().series.try_lock().ok().is_none_or(|series| series.is_begun());
+        let prefers_cut = self.setup.capture != Capture::Closed && is_begun;
+        let earlier = if prefers_cut { Arc::clone(&lock(&self.known).inspected) } else { Arc::default() };
+        let survey = earlier.again(&source, &handles);
+        if self.setup.capture != Capture::Closed {
+            let is_audit_due =
+                |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
+            let is_open = survey.writer() == Writer::Open || survey.has_database();
+            print.sure &= !(is_open && self.history().cutter.try_lock().is_ok_and(is_audit_due));
+        }
+        let mut side_file = None;
+        if source.kind == Kind::File && !self.setup.has_snapshot {
+            let written = self.setup.has_command.then(|| handles.data_files());
+            side_file =
+                lock(&self.side_files).find(&source.path, survey.has_database(), written.as_ref(), is_for_save);
+        }
+        if let Some((file, folder)) = side_file.as_ref().zip(source.path.parent()) {
+            let (file, folder) = (file.display(), folder.display());
+            self.warn(&[format!(
+                "{file} belongs to the state and is not saved: name the directory, with --state {folder}/"
+            )]);
+        }
+        let mut known = lock(&self.known);
+        known.is_own_writer |= survey.is_written_by(&handles);
+        print.sure &= survey.is_settled(handles.at, known.synced_at);
+        let look = Look {
+            sound: survey.has_only_databases(),
+            open: survey.open(&known.newest),
+            has_database: survey.has_database(),
+            has_side_file: side_file.is_some(),
+            // The mirror finds out that nothing has changed without writing a copy.
+            prefers_cut: prefers_cut || survey.may_hide_changes(),
+            ..Look::new(print, survey.writer())
+        };
+        if is_for_save {
+            known.inspected_at = handles.at;
+            known.inspected = Arc::new(survey);
+        }
+        Some(look)
+    }
+
+    /// Records the processes that still write through the mount, which is about to be closed.
+    pub(super) async fn note_mount_writers(&self) {
+        let path = self.setup.state.path().to_owned();
+        let found = blocking(move |_| MountWriters::at(&path)).await;
+        lock(&self.known).mount_writers = found.unwrap_or_default();
+    }
+
+    /// Searches for a process that writes the state although the command has ended.
+    pub(super) async fn find_writer(&self, quiet: Duration, since_save: bool) -> Option<OtherWriter> {
+        let source = self.setup.state.source().filter(|_| !self.setup.state.is_blank())?;
+        let (saved, on_mount, launched) = {
+            let known = lock(&self.known);
+            (
+                since_save.then(|| Arc::clone(&known.inspected)),
+                known.mount_writers.clone(),
+                known.launched.filter(|_| !known.is_own_writer),
+            )
+        };
+        let found = blocking(move |_| {
+            find_writer(&source, saved.as_deref(), quiet, launched).or_else(|| on_mount.find(&source.path))
+        });
+        found.await.unwrap_or_else(|fault| {
+            Some(OtherWriter { description: fault.to_string(), is_idle: false, may_be_program: true })
+        })
+    }
+
+    /// Takes a cut.
+    pub(super) async fn cut(self: &Arc<Self>, pause: bool) -> (Cut, Duration) {
+        let reader = Arc::clone(self);
+        let cut = blocking(move |is_cancelled| {
+            let (pauser, mut paused) = (reader.pauser.get(), Duration::ZERO);
+            let request = CutRequest { setup: &reader.setup, pauser: pauser.as_deref(), pause, is_cancelled };
+            let taken = lock(&reader.history().cutter).cut(&request, &mut paused);
+            let cut = match taken {
+                Ok(_) if is_cancelled() => Cut::Interrupted,
+                Ok(survey) => {
+                    let mut known = lock(&reader.known);
+                    known.inspected = Arc::new(survey);
+                    Cut::Taken(known.inspected.open(&known.newest))
+                }
+                Err(uncut) => uncut.into(),
+            };
+            (cut, paused)
+        });
+        cut.await.unwrap_or_else(|fault| (Cut::Dropped(fault.to_string()), Duration::ZERO))
+    }
+
+    /// Returns the fingerprint of the cut that was just taken.
+    pub(super) fn last_cut(&self) -> Option<Fingerprint> {
+        self.history().cutter.try_lock().ok()?.last()
+    }
+
+    /// Writes the cut that was just taken into the spool of the `node`, and makes the state at the path at least as
+    /// durable. `newest` is polled only if the cut must be compared with the newest version.
+    pub(super) async fn stage_cut(
+        self: &Arc<Self>,
+        node: &Client,
+        newest: impl Future<Output = Option<NewestVersion>> + Send + 'static,
+    ) -> Result<Staged, Fault> {
+        let takes_patches = self.takes_patches(node).await;
+        let reader = Arc::clone(self);
+        let staged = blocking(move |is_cancelled| {
+            let (setup, history) = (&reader.setup, reader.history());
+            let mut cutter = lock(&history.cutter);
+            let spool = setup.spool.for_mirror_in(&cutter.dir);
+            let needs_pause = cutter.has_paused || setup.capture == Capture::Pause;
+            let staging = Staging { spool, damage: &setup.damage, takes_patches, needs_pause, is_cancelled };
+            lock(&history.series).stage(cutter.mirror()?, &staging, newest)
+        });
+        staged.await?.inspect(|staged| self.warn(&staged.warnings))
+    }
+
+    async fn takes_patches(&self, node: &Client) -> bool {
+        let takes_patches = self.takes_patches.load(Ordering::Relaxed) || node.takes_patches().await;
+        self.takes_patches.store(takes_patches, Ordering::Relaxed);
+        takes_patches
+    }
+
+    /// Saves a staged state, and records whether the next cut can be a patch of it.
+    pub(super) async fn save(
+        self: &Arc<Self>,
+        client: &Client,
+        options: SaveOptions<Staged>,
+    ) -> Result<SaveOutcome, Fault> {
+        let (options, Staged { content, kind, parent, number, .. }) = options.with_source(());
+        let options = SaveOptions { parent, ..options };
+        let saved = match content {
+            Content::Spooled(file) => {
+                let upload = options.upload || self.setup.spool.needs_upload(file.path());
+                let options = SaveOptions { upload, ..options };
+                client.save_version(options.map_source(|()| Source::Spooled(file.private()))).await
+            }
+            Content::Memory(bytes) => {
+                client.save_from_memory(options.map_source(|()| InMemory { kind, bytes, spool_file: None })).await
+            }
+        };
+        let result = saved.as_ref().map(|outcome| outcome.saved.digest).map_err(Fault::clone);
+        self.with_series(move |series| series.record(number, &result)).await;
+        saved.inspect(|outcome| self.warn(&outcome.warnings))
+    }
+
+    /// Copies the state into the spool.
+    pub(super) async fn stage_copy(&self, may_be_open: bool) -> Result<Staged, Fault> {
+        self.copy(self.setup.state.path(), may_be_open).await.inspect(|staged| self.warn(&staged.warnings))
+    }
+
+    async fn copy(&self, path: &Path, may_be_open: bool) -> Result<Staged, Fault> {
+        let (area, selection) = (Arc::clone(&self.setup.spool), self.setup.state.selection());
+        let kind = if path.is_dir() { Kind::Tree } else { Kind::File };
+        let source = cut::Source { path: path.into(), kind, selection: selection.clone() };
+        let spool = blocking(move |_| area.for_copies(1, &source).clone()).await?;
+        copy::stage(&spool, path, selection, may_be_open).await
+    }
+
+    /// Copies the output of the snapshot command into the spool. Also returns whether it is empty.
+    pub(super) async fn stage_snapshot(&self, snapshot: &Path) -> Result<(Staged, bool), Fault> {
+        let staged = self.copy(snapshot, true).await?.with_attributes_of(self.setup.state.path()).await?;
+        self.warn(&staged.warnings);
+        let is_empty = staged.size == 0 || fs::read_dir(snapshot).is_ok_and(|mut entries| entries.next().is_none());
+        Ok((staged, is_empty))
+    }
+
+    /// Logs each warning once, however often the state is saved.
+    fn warn(&self, warnings: &[String]) {
+        let mut warned = lock(&self.warned);
+        for warning in warnings {
+            if warned.len() < WARNINGS_MAX && warned.insert(warning.clone()) {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Takes cuts of the state. All of it blocks.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use cairn_client_agent::host::Fingerprint;
+use cairn_client_agent::machine::{Capture, Cut};
+use cairn_client_cut::{Dropped, Handles, Limit, Mirror, Source, Survey};
+use cairn_client_guard::messages::PauseEnd;
+use cairn_client_guard::pauser::{PausedTime, Pauser};
+use cairn_client_protocol::backoff::Backoff;
+use cairn_client_protocol::fault::{Cause, Fault, FileFault};
+use rustix::io::Errno;
+
+use crate::damage::Damage;
+use crate::staging::{StagingArea, free_bytes};
+use crate::state::StatePath;
+
+/// Reading ahead is repeated while it copies more than this many bytes, for at most this many rounds.
+const AHEAD_BYTES_MAX: u64 = 64 << 20;
+const AHEAD_ROUNDS_MAX: u32 = 3;
+/// Time for which no mirror is begun after the spool was too small for one, unless it gains this many free bytes.
+const NO_ROOM_WAIT: Duration = Duration::from_secs(60);
+const NO_ROOM_GAIN_BYTES: u64 = 1 << 20;
+/// Attempts to find a database without a journal between two writes, and the delays between them.
+const UNJOURNALED_TRIES: u32 = 32;
+const UNJOURNALED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(1), Duration::from_millis(20));
+
+/// The settings for reading one agent's state.
+#[derive(Debug)]
+pub(crate) struct CaptureSetup {
+    pub(crate) state: StatePath,
+    pub(crate) damage: Damage,
+    pub(crate) spool: Arc<StagingArea>,
+    pub(crate) capture: Capture,
+    /// Longest pause of the command.
+    pub(crate) pause_max: Duration,
+    pub(crate) paused: Arc<PausedTime>,
+    /// Whether the agent runs the application itself.
+    pub(crate) has_command: bool,
+    /// Whether a command writes the snapshots.
+    pub(crate) has_snapshot: bool,
+}
+
+/// The cuts of one ownership.
+#[derive(Debug, Default)]
+pub(crate) struct Cutter {
+    mirror: Option<Mirror>,
+    /// The directory that holds the mirror.
+    pub(crate) dir: PathBuf,
+    /// Whether the spool could not be used when the mirror was created.
+    was_spool_lost: bool,
+    /// The last cut. It is in the mirror until the next one is begun.
+    last: Option<Fingerprint>,
+    /// The time at which the spool was last too small, and its free bytes then.
+    no_room: Option<(Instant, u64)>,
+    /// The time at which the state was last read.
+    pub(crate) read_at: Option<Instant>,
+    /// Whether a cut has needed a pause.
+    pub(crate) has_paused: bool,
+}
+
+/// The reason why there is no cut.
+#[derive(Debug)]
+pub(crate) enum Uncut {
+    Dropped(String),
+    /// The command is stopping, or the cut is no longer needed.
+    Interrupted,
+}
+
+impl Uncut {
+    /// Returns the reason for a pause that has ended before its cut.
+    pub(super) fn of_pause(end: PauseEnd, setup: &CaptureSetup) -> Self {
+        let instead = if setup.capture.is_mounted() { "" } else { ", or use --capture mount" };
+        match end {
+            PauseEnd::Expired => Self::Dropped(format!(
+                "the pause reached --pause-max ({}) before the state was read; raise that limit{instead}",
+                humantime::format_duration(setup.pause_max)
+            )),
+            PauseEnd::Failed(why) => Self::Dropped(why),
+            PauseEnd::Interrupted | PauseEnd::Resumed => Self::Interrupted,
+        }
+    }
+}
+
+impl From<Fault> for Uncut {
+    fn from(fault: Fault) -> Self {
+        Self::Dropped(fault.to_string())
+    }
+}
+
+impl From<Uncut> for Cut {
+    fn from(uncut: Uncut) -> Self {
+        match uncut {
+            Uncut::Dropped(why) => Self::Dropped(why),
+            Uncut::Interrupted => Self::Interrupted,
+        }
+    }
+}
+
+/// The circumstances of one cut.
+pub(crate) struct CutRequest<'a> {
+    pub(crate) setup: &'a CaptureSetup,
+    /// `None` if no command is running.
+    pub(crate) pauser: Option<&'a Pauser>,
+    pub(crate) pause: bool,
+    pub(crate) is_cancelled: &'a Limit<'a>,
+}
+
+impl Cutter {
+    /// Takes a cut, and returns its files. Adds the time for which the command was paused to `paused`.
+    pub(crate) fn cut(&mut self, request: &CutRequest<'_>, paused: &mut Duration) -> Result<Survey, Uncut> {
+        let CutRequest { setup, is_cancelled, .. } = *request;
+        let source = setup.state.source().ok_or_else(|| Uncut::Dropped("the state is gone".into()))?;
+        source.check_size()?;
+        if self.last.is_none() {
+            // After a cut, a scan reads only the changes before it meets these limits itself.
+            source.check_entries()?;
+        }
+        let may_return = self.was_spool_lost && !setup.spool.is_spool_lost();
+        let mirror = self.mirror.take().filter(|mirror| *mirror.source() == source && !may_return);
+        if mirror.is_none() {
+            self.was_spool_lost = setup.spool.is_spool_lost();
+            self.dir = setup.spool.for_copies(2, &source).dir().into();
+        }
+        let dir = &self.dir;
+        if self
+            .no_room
+            .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(dir) < free + NO_ROOM_GAIN_BYTES)
+        {
+            return Err(request.explain(Dropped::Store(Errno::NOSPC.into()), dir));
+        }
+        let mut mirror = match mirror {
+            Some(mirror) => mirror,
+            None => new_mirror(dir, source).map_err(|error| request.explain(Dropped::Store(error), dir))?,
+        };
+        if setup.has_command && request.pauser.is_none() {
+            mirror.distrust_stamps();
+        }
+        let last = self.last.take();
+        self.read_at = Some(Instant::now());
+        let mut result = request
+            .read_ahead(&mut mirror)
+            .and_then(|()| mirror.check_room().map_err(Dropped::Store))
+            .map_err(CutFailure::Scan);
+        // If the state still equals the last cut, that cut is current.
+        if result.is_ok() && last != Some(mirror.fingerprint()) {
+            result = request.cut(&mut mirror, paused);
+        }
+        self.has_paused |= result.is_ok() && request.pause;
+        let survey = mirror.survey().clone();
+        self.last = result.is_ok().then(|| mirror.fingerprint());
+        // A full spool needs the mirror's space for a plain copy.
+        self.mirror = Some(mirror).filter(|_| !matches!(result, Err(CutFailure::Scan(Dropped::Store(_)))));
+        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(dir)));
+        match result {
+            Ok(()) => Ok(survey),
+            Err(_) if is_cancelled() => Err(Uncut::Interrupted),
+            Err(CutFailure::Scan(dropped)) => Err(request.explain(dropped, dir)),
+            Err(CutFailure::Pause(end)) => Err(Uncut::of_pause(end, setup)),
+        }
+    }
+
+    /// Returns the fingerprint of the cut that was just taken.
+    pub(crate) fn last(&self) -> Option<Fingerprint> {
+        self.last
+    }
+
+    /// Returns the mirror, which has the cut that was just taken.
+    pub(crate) fn mirror(&mut self) -> Result<&mut Mirror, FileFault> {
+        self.mirror
+            .as_mut()
+            .filter(|_| self.last.is_some())
+            .ok_or_else(|| FileFault::other("there is no cut to save"))
+    }
+}
+
+enum CutFailure {
+    Scan(Dropped),
+    Pause(PauseEnd),
+}
+
+impl CutRequest<'_> {
+    fn handles(&self) -> Handles {
+        Handles::of(&self.pauser.map(Pauser::processes).unwrap_or_default())
+    }
+
+    fn read_ahead(&self, mirror: &mut Mirror) -> Result<(), Dropped> {
+        for _ in 0..AHEAD_ROUNDS_MAX {
+            if mirror.read_ahead(&self.handles(), self.is_cancelled)? <= AHEAD_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn cut(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), CutFailure> {
+        if let Some(pauser) = self.pauser.filter(|_| self.pause && mirror.is_quiet()) {
+            let read = self.while_paused(pauser, paused, |handles, limit| mirror.cut_open_files(handles, limit));
+            match read.and_then(|read| mirror.confirm(&read, self.is_cancelled).map_err(CutFailure::Scan)) {
+                Err(CutFailure::Scan(Dropped::Changed(_) | Dropped::Unjournaled(_) | Dropped::Unread(_))) => {
+                    tracing::debug!("a closed entry has changed: pausing again, for a walk");
+                    self.read_ahead(mirror).map_err(CutFailure::Scan)?;
+                }
+                result => return result.inspect(|()| tracing::debug!("the pause needed no walk")),
+            }
+        }
+        let (mut backoff, mut tries) = (UNJOURNALED_BACKOFF, 1);
+        loop {
+            match self.cut_once(mirror, paused) {
+                Err(CutFailure::Scan(Dropped::Unjournaled(_)))
+                    if tries < UNJOURNALED_TRIES && *paused < self.setup.pause_max => {}
+                result => return result,
+            }
+            tries += 1;
+            sleep(backoff.next_delay());
+        }
+    }
+
+    fn cut_once(&self, mirror: &mut Mirror, paused: &mut Duration) -> Result<(), CutFailure> {
+        let Some(pauser) = self.pauser.filter(|_| self.pause) else {
+            return mirror.cut(&self.handles(), false, self.is_cancelled).map_err(CutFailure::Scan);
+        };
+        self.while_paused(pauser, paused, |handles, limit| mirror.cut(handles, true, limit))
+    }
+
+    /// Pauses the command for a scan, and adds the time of the pause to `paused`.
+    fn while_paused<T>(
+        &self,
+        pauser: &Pauser,
+        paused: &mut Duration,
+        scan: impl FnOnce(&Handles, &Limit<'_>) -> Result<T, Dropped>,
+    ) -> Result<T, CutFailure> {
+        let limit = self.setup.pause_max;
+        let ends_at = Instant::now() + limit;
+        let must_stop = || (self.is_cancelled)() || Instant::now() >= ends_at;
+        let scan = |processes: &[_]| scan(&Handles::of(processes), &must_stop);
+        let (result, length) = self.setup.paused.count(limit, || pauser.pause(limit, scan));
+        *paused += length;
+        result.map_err(CutFailure::Pause)?.map_err(CutFailure::Scan)
+    }
+
+    fn explain(&self, dropped: Dropped, dir: &Path) -> Uncut {
+        let is_paused = self.pause && self.pauser.is_some();
+        Uncut::Dropped(match dropped {
+            Dropped::Changed(path) if is_paused => format!(
+                "{} changed during the pause, so a process outside the command writes to it; start that process as \
+                 part of the command",
+                path.display()
+            ),
+            Dropped::Changed(path) => {
+                format!("{} changed while it was read, and its writer is not paused", path.display())
+            }
+            Dropped::Unjournaled(path) => {
+                format!("{} has no journal, and was always in the middle of a write", path.display())
+            }
+            Dropped::Stopped => return Uncut::of_pause(PauseEnd::Expired, self.setup),
+            Dropped::Store(error) => format!(
+                "{} cannot take two copies of the state: {}; free some disk space",
+                dir.display(),
+                Cause(&error)
+            ),
+            Dropped::Unread(fault) => fault.to_string(),
+        })
+    }
+}
+
+/// Creates a mirror in a private file without a name in `dir`. It vanishes with this process.
+fn new_mirror(dir: &Path, source: Source) -> io::Result<Mirror> {
+    Mirror::new(source, tempfile::tempfile_in(dir)?)
+}

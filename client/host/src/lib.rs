@@ -1,0 +1,199 @@
+//! `cairn run`: sets up the [failover agent](cairn_client_agent), and is its host on Linux.
+//!
+//! `cairn run`, the Pacemaker agent and Kubernetes volumes share this host, and differ only in its workload.
+//!
+//! - `args`: the flags; `linux`: implements the driver's traits with the modules below;
+//! - `signals`: turns signals into orders; `managed`: the agent under a cluster manager, which sends orders through a
+//!   socket;
+//! - `workload`: the processes that use the state; `hook`: user-supplied commands;
+//! - `state`: the state path and its marker file; `capture`: reads the state into `staging`;
+//! - `volatile`: marks a state whose fsyncs have not reached its disk; `damage`: the write errors of that disk;
+//! - `local_node`: the local node; `startup`: waits for it; `hang`: notices that its disk hangs;
+//!   `nested`: protects the state of another agent;
+//! - `note`, `status`: reports to the user and the node; `sync_habit`: finds a command that rarely syncs.
+//!
+//! The last save is followed by a search for other writers, which can refuse a move or a release. A write error that the
+//! agent's own sync receives makes the files volatile (R23), and ends the ownership without another save.
+
+pub mod args;
+mod capture;
+mod damage;
+mod hang;
+pub mod hook;
+pub mod linux;
+pub mod local_node;
+pub mod managed;
+mod nested;
+pub mod note;
+mod signals;
+mod staging;
+mod startup;
+pub mod state;
+mod status;
+mod sync_habit;
+mod volatile;
+pub mod workload;
+
+use std::ffi::OsStr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use cairn_client_agent::driver::{AgentConfig, SaveTerms};
+use cairn_client_agent::machine::Settings;
+use cairn_client_guard::child::Program;
+use cairn_client_guard::descendants;
+use cairn_client_mount as mount;
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::fault::Fault;
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::programs::on_path;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::save_args::CopiesArgs;
+use cairn_store::name::Name;
+use cairn_store::segment::Kind;
+use rustix::process::Signal;
+use tokio::time::Duration;
+
+use crate::args::RunArgs;
+use hook::HookCommands;
+use linux::{Application, End, run_agent};
+use local_node::Home;
+use note::Notes;
+use signals::Signals;
+use state::StatePath;
+
+pub use capture::sqlite::{DatabaseArgs, run as take_snapshot};
+pub use managed::{attend, order};
+
+/// How long the final save is retried if `--timeout` is not given.
+const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
+
+/// Runs `cairn run`, and returns its exit code.
+pub async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
+    check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
+    // Record the working directory now: loading a version may replace it or one of its parents.
+    let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
+    let capture = args.capture()?;
+    let state = StatePath::open(&args.state)?.selecting(args.selection.into());
+    if capture.is_mounted() {
+        check_mountable(&state)?;
+    }
+    if !args.force {
+        check_name(&state, &args.name)?;
+    }
+    let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
+    descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
+    let owner = args.owner.unwrap_or_default();
+    let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, snapshot, .. } = args;
+    let health = args.health.map(|command| (command, args.health_every));
+    let hooks = HookCommands { on_claim, on_release, before_save, after_save, heartbeat, snapshot, health };
+    let settings = Settings {
+        standby: args.standby,
+        state: state.path().into(),
+        ack: args.copies.ack.into(),
+        every: args.every.0,
+        capture,
+        before_save: hooks.before_save.is_some(),
+        after_save: hooks.after_save.is_some(),
+        stop_signal: args.stop_signal,
+        grace: args.grace,
+        restarts: args.restarts,
+        failure_code: args.failure_code,
+        timeout: globals.timeout,
+        last_save: globals.timeout.unwrap_or(LAST_SAVE_MAX),
+        live_snapshot: hooks.snapshot.is_some(),
+        health_every: hooks.health.as_ref().map(|(_, every)| *every),
+        health_failures: args.health_failures,
+        health_start: args.health_start,
+        fall_back: args.fall_back,
+        hand_over_after: args.hand_over_after.0,
+        heartbeat: hooks.heartbeat.is_some(),
+        ..Settings::default()
+    };
+    let config = AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
+    let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
+    let mount = capture.is_mounted().then(|| state.path().into());
+    let program = Program { command: args.command, folder, stop_signal, mount };
+    let application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
+    let mut endpoints = globals.endpoints();
+    let mut candidates = endpoints.clone();
+    loop {
+        let notes = Notes::new(config.name.clone(), globals.output);
+        let mut home = tokio::select! {
+            home = startup::until_served(&candidates, globals.timeout, Some(&config), &notes) => home?,
+            () = signals.end() => return Ok(0),
+        };
+        // A replacement must have the same endpoint: other nodes on this machine may have their own agents.
+        candidates = home.endpoints.iter().take(1).cloned().collect();
+        endpoints.retain(|endpoint| !candidates.contains(endpoint));
+        home.endpoints = [candidates.as_slice(), &endpoints].concat();
+        if run_on_node(&config, &application, (&home, &state, notes), &mut signals).await? == End::Done {
+            return Ok(0);
+        }
+        tracing::warn!("the local node has lost its data directory: waiting for its replacement");
+    }
+}
+
+/// `cairn unmount`
+pub fn unmount(state: &Path) -> Result<u8, Report> {
+    mount::clear_stale(state).map_err(Fault::from)?;
+    Ok(0)
+}
+
+/// Takes the agent's locks on this node, and runs it.
+async fn run_on_node(
+    config: &AgentConfig,
+    application: &Application,
+    (home, state, notes): (&Home, &StatePath, Notes),
+    signals: &mut Signals,
+) -> Result<End, Report> {
+    let name = &config.name;
+    // Both locks are held until the agent exits.
+    let _lock = home.lock(name)?;
+    let _state_lock = home.lock_state(state)?;
+    state.give_to(name).map_err(Fault::from)?;
+    tokio::select! {
+        gone = home.until_unguarded(name, state) => gone?,
+        () = signals.end() => return Ok(End::Done),
+    }
+    if state.is_blank() && state.kind().is_some() {
+        // The command must be able to write its first state into the empty directory.
+        application.owner.give_folder(state.path()).map_err(Fault::from)?;
+    }
+    run_agent(config.clone(), application.clone(), (home, state.clone(), notes), signals).await
+}
+
+fn save_terms(copies: &CopiesArgs) -> SaveTerms {
+    let CopiesArgs { replicas, keep, keep_as_before, archive, .. } = *copies;
+    SaveTerms { replicas, may_degrade: !copies.is_typed, keep, keep_as_before, archive }
+}
+
+/// Checks that a file system can be mounted over the state, so that a lack shows before the name is claimed.
+fn check_mountable(state: &StatePath) -> Result<(), Report> {
+    if state.kind() != Some(Kind::Tree) {
+        let message = format!("--sync and --capture mount need a directory, and {} is none", state.path().display());
+        return Err(Report::invalid(message, "keep the state in a directory of its own, and name it: --state DIR/"));
+    }
+    Ok(mount::check(state.path()).map_err(Fault::from)?)
+}
+
+/// Rejects a state that belongs to another name.
+fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
+    let Some(other) = state.other_name(name).filter(|_| !state.is_blank()) else { return Ok(()) };
+    let message = format!("{} is the state of {other}, not of {name}", state.path().display());
+    let hint = "use a separate path for each name, or pass --force to use this state anyway";
+    Err(Error::new(Code::Conflict, message).hint(hint).into())
+}
+
+/// Checks that `program` exists and is executable, so that a typo fails before the name is claimed.
+fn check_program(program: &OsStr) -> Result<(), Report> {
+    let hint = "put the command after --, and give its path if it is not on PATH";
+    // Like `exec`, search `PATH` only for a bare name.
+    let named = Path::new(program);
+    let file = if named.components().count() > 1 { Some(named.into()) } else { program.to_str().and_then(on_path) };
+    let Some(file) = file.filter(|file| file.is_file()) else {
+        return Err(Report::invalid(format!("cannot find the program {}", program.display()), hint));
+    };
+    let executable = file.metadata().is_ok_and(|there| there.permissions().mode() & 0o111 != 0);
+    if executable { Ok(()) } else { Err(Report::invalid(format!("{} is not executable", program.display()), hint)) }
+}

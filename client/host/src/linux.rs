@@ -1,0 +1,434 @@
+//! The [`Host`] on Linux: this machine's files and clock, and the processes of a [`Workload`].
+
+mod cuts;
+
+use std::cell::Cell;
+use std::fs::{self, DirEntry};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client_agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
+use cairn_client_agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles, StuckCheck};
+use cairn_client_agent::machine::{Event, Exit, Held, Left, Machine, Mark, Note, Print, Topic};
+use cairn_client_files::replaced::{self, Replaced};
+use cairn_client_files::tree::Owner;
+use cairn_client_guard::child::Program;
+use cairn_client_guard::pauser::PausedTime;
+use cairn_client_protocol::api::{Code, Error, Loaded};
+use cairn_client_protocol::fault::{Cause, Fault};
+use cairn_client_protocol::lease::{Alarm, Moment, Term};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::InPlace;
+use cairn_client_requests::load::LoadOptions;
+use cairn_client_terminal::report::Report;
+use cairn_store::digest::Digest;
+use cairn_store::id::SegmentId;
+use cairn_store::name::Name;
+use cairn_store::node::NodeName;
+use cairn_store::segment::{Epoch, Kind, Version};
+use futures::future::BoxFuture;
+use sd_notify::NotifyState;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use super::capture::cutter::CaptureSetup;
+use super::capture::mounted::MountedState;
+use super::capture::{StateReader, side_file};
+use super::damage::Damage;
+use super::hang::HangWatch;
+use super::hook::{HookCommands, Hooks};
+use super::local_node::{Home, guard_lock};
+use super::nested::check_replaceable;
+use super::note::Notes;
+use super::staging::StagingArea;
+use super::state::StatePath;
+use super::status::StatusReporter;
+use super::volatile::VolatileMarker;
+use super::workload::{Launch, Workload};
+
+/// Interval at which a standby checks whether its node was replaced.
+const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The application that an agent runs. Under a cluster manager, it is the default: there is none.
+#[derive(Clone, Default)]
+pub struct Application<W = Program> {
+    /// The processes that use the state.
+    pub workload: W,
+    /// The user's hooks.
+    pub hooks: HookCommands,
+    /// Longest pause of the command.
+    pub pause_max: Duration,
+    /// The user and group that own a loaded state.
+    pub owner: Owner,
+}
+
+/// The way in which an agent has ended without a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The agent has finished its work.
+    Done,
+    /// A standby's node has lost its data directory, and with it the agent's locks and status file.
+    NodeReplaced,
+}
+
+/// Completes the mark of a stopped standby, so that the next agent recognises its copy.
+async fn mark_copy<W: Workload>(host: &LinuxHost<'_, W>) {
+    let Some(before) = host.state.read_mark().filter(|mark| mark.held == Held::Copy) else { return };
+    // A load may have completed while the agent was stopping.
+    let mut mark = Mark { digest: host.output.digest().or(before.digest), ..before.clone() };
+    // The fingerprint that a load stores on a directory needs extended attributes, and differs in another user
+    // namespace. The comparison comes last, so that it notices any write that `print` includes.
+    if let Some((segment, epoch)) = host.seen.get()
+        && let Some(print) = host.state.look().await.filter(|print| print.content != 0)
+        && host.replaced.is_unchanged(host.state.path())
+    {
+        mark.left = Some(Left { segment, epoch, content: print.content, is_bare: host.is_bare() });
+    }
+    if mark != before
+        && let Err(fault) = host.state.write_mark(&mark)
+    {
+        tracing::warn!("{fault}");
+    }
+}
+
+/// Runs an agent until it ends. Must be called on the main thread: the guard dies with the thread that started it.
+pub async fn run_agent(
+    config: AgentConfig,
+    application: Application<impl Workload>,
+    (home, state, notes): (&Home, StatePath, Notes),
+    orders: &mut impl Orders,
+) -> Result<End, Report> {
+    let Application { workload, hooks, pause_max, owner } = application;
+    let client = home.client(REQUEST_MAX).await?;
+    let paused = Arc::<PausedTime>::default();
+    let hangs = HangWatch::new(home.spool.dir(), state.path());
+    let staging = Arc::new(StagingArea::new(&home.spool, hangs.clone(), &state));
+    let damage = Damage::new(&state);
+    let setup = CaptureSetup {
+        state: state.clone(),
+        damage: damage.clone(),
+        spool: Arc::clone(&staging),
+        capture: config.settings.capture,
+        pause_max,
+        paused: Arc::clone(&paused),
+        has_command: workload.is_visible(),
+        has_snapshot: config.settings.live_snapshot,
+    };
+    let output = InPlace::new(state.path().into());
+    if output.put_torn_aside().map_err(Fault::from)? {
+        state.create_folder().map_err(Fault::from)?;
+    }
+    let reader = Arc::new(StateReader::new(setup));
+    let mounted = config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader)));
+    let status = StatusReporter::new(home.spool.dir(), hangs.clone(), &config, mounted.clone());
+    status.add_moved_aside(replaced::copies(state.path()));
+    let host = LinuxHost {
+        hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
+        mounted,
+        volatile: VolatileMarker::new(&state),
+        damage,
+        reader,
+        staging,
+        hangs,
+        times_avoided: Cell::default(),
+        status,
+        is_standby: config.settings.standby,
+        phase: Cell::default(),
+        seen: Cell::default(),
+        replaced: Replaced::default(),
+        name: config.name.clone(),
+        output,
+        client,
+        home,
+        state,
+        notes,
+        workload,
+        owner,
+    };
+    let is_managed = config.settings.managed;
+    let exit = tokio::select! {
+        exit = driver::run(&host, config, orders) => Some(exit),
+        () = host.until_standby_without_node() => None,
+        never = host.hangs.keep_probing() => match never {},
+        never = host.client.learn_endpoints(&home.node), if !is_managed => match never {},
+    };
+    // A patch that ended with this process would leave the path torn.
+    host.output.until_idle().await;
+    let Some(exit) = exit else { return Ok(End::NodeReplaced) };
+    mark_copy(&host).await;
+    match exit {
+        Exit::Done => Ok(End::Done),
+        Exit::Fault(fault) => Err(fault.into()),
+        Exit::Failed { code, message, hint } => {
+            Err(Report { exit: code, hint: Some(hint), ..Report::internal(message) })
+        }
+    }
+}
+
+struct LinuxHost<'a, W> {
+    home: &'a Home,
+    client: Client,
+    state: StatePath,
+    /// The content that the last load wrote to the path.
+    replaced: Replaced,
+    /// The path as the output of loads.
+    output: InPlace,
+    name: Name,
+    owner: Owner,
+    reader: Arc<StateReader>,
+    /// `None` unless the command runs on a mount.
+    mounted: Option<Arc<MountedState>>,
+    volatile: VolatileMarker,
+    damage: Damage,
+    workload: W,
+    staging: Arc<StagingArea>,
+    hangs: HangWatch,
+    /// [`HangWatch::times_avoided`] when the spool was last used.
+    times_avoided: Cell<u64>,
+    hooks: Hooks,
+    notes: Notes,
+    status: StatusReporter,
+    is_standby: bool,
+    /// The name's registration and epoch at the last look-up.
+    seen: Cell<Option<(SegmentId, Epoch)>>,
+    /// The phase last reported to systemd.
+    phase: Cell<&'static str>,
+}
+
+impl<W: Workload> LinuxHost<'_, W> {
+    async fn until_standby_without_node(&self) {
+        while !self.is_standby || self.phase.get() != "standby" || self.home.spool.is_intact() {
+            sleep(NODE_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Records that the disk has all of the state, unless it has lost a write.
+    fn set_durable(&self) {
+        if let Err(fault) = self.damage.check().and_then(|()| self.volatile.set(false)) {
+            tracing::warn!("{fault}: the next agent here starts from the newest version");
+        }
+    }
+
+    /// Reports a new phase to systemd. A standby is ready at once, and other agents once they own the name.
+    fn notify(&self, machine: &Machine) {
+        let phase = if machine.is_exiting() { "exiting" } else { machine.phase() };
+        match phase {
+            _ if self.phase.replace(phase) == phase => {}
+            "running" => self.notes.notify(NotifyState::Ready),
+            "standby" if self.is_standby => self.notes.notify(NotifyState::Ready),
+            "exiting" => self.notes.notify(NotifyState::Stopping),
+            _ => {}
+        }
+    }
+}
+
+impl<W: Workload> Host for LinuxHost<'_, W> {
+    type Clock = BootClock;
+
+    fn clock(&self) -> BootClock {
+        BootClock
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) -> AbortHandle {
+        tokio::spawn(task).abort_handle()
+    }
+
+    fn node(&self) -> &NodeName {
+        &self.home.node
+    }
+
+    fn has_node(&self) -> bool {
+        !self.staging.is_spool_lost()
+    }
+
+    fn stuck_check(&self) -> StuckCheck {
+        let hangs = self.hangs.clone();
+        Box::new(move || hangs.is_stuck())
+    }
+
+    fn local_client(&self, timeout: Duration) -> Client {
+        self.client.with_endpoints(self.home.endpoints.iter().take(1).cloned().collect(), timeout)
+    }
+
+    fn any_client(&self, timeout: Duration) -> Client {
+        self.client.with_timeout(timeout)
+    }
+
+    async fn check_claim(&self) -> Result<(), Fault> {
+        self.workload.check_claim().await
+    }
+
+    fn say(&self, note: Note) {
+        if let Some(note) = self.workload.relay(note) {
+            self.notes.print(note);
+        }
+    }
+
+    fn observe(&self, step: &MachineStep<'_>) {
+        if let Event::Seen(seen, _) = step.event {
+            self.seen.set(seen.as_ref().map(|seen| (seen.segment, seen.epoch)));
+        }
+        self.status.update(step.machine);
+        self.notify(step.machine);
+        self.workload.observe(step);
+    }
+}
+
+/// `CLOCK_BOOTTIME`.
+#[derive(Clone, Copy)]
+struct BootClock;
+
+impl Clock for BootClock {
+    fn now(&self) -> Moment {
+        Moment::now()
+    }
+
+    async fn sleep_until(&self, at: Moment) {
+        let rung = async {
+            let alarm = Alarm::new()?;
+            alarm.set(at)?;
+            alarm.ring().await
+        };
+        if rung.await.is_err() {
+            // This timer needs no file descriptor, but stops while the machine is suspended.
+            sleep(at.left()).await;
+        }
+    }
+}
+
+impl<W: Workload> Processes for LinuxHost<'_, W> {
+    type Command = W::Run;
+
+    async fn start(
+        &self,
+        epoch: Epoch,
+        version: Option<Version>,
+        terms: watch::Receiver<Term>,
+    ) -> Result<W::Run, Fault> {
+        let mut variables = self.hooks.variables().to_vec();
+        variables.push(("CAIRN_EPOCH", epoch.to_string().into()));
+        variables.push(("CAIRN_VERSION", version.unwrap_or_default().to_string().into()));
+        let lock = guard_lock(self.staging.for_lock(), &self.name);
+        let started = self.workload.start(Launch { variables, lock, terms, pauser: self.reader.pauser() });
+        let failed = |error| Error::new(Code::Internal, format!("cannot start the guard: {}", Cause(&error)));
+        Ok(started.await.map_err(failed)?)
+    }
+
+    async fn run_hook(&self, hook: Hook) -> Result<(), String> {
+        self.hooks.run_hook(hook).await
+    }
+
+    fn unreleased(&self) -> Option<Epoch> {
+        self.hooks.unreleased()
+    }
+
+    async fn check_health(&self) -> Result<(), String> {
+        match self.hooks.check_health().await {
+            // The shell could not run the check, so the result is no evidence about the application.
+            Err(why) if ["exit status: 126", "exit status: 127"].iter().any(|code| why.starts_with(code)) => {
+                self.notes.say_once(Topic::Waiting, None, None, &format!("cannot run the --health command: {why}"));
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+}
+
+impl<W: Workload> StateFiles for LinuxHost<'_, W> {
+    fn kind(&self) -> Option<Kind> {
+        self.state.kind()
+    }
+
+    fn is_blank(&self) -> bool {
+        self.state.is_blank()
+    }
+
+    fn is_bare(&self) -> bool {
+        let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
+        fs::read_dir(self.state.path()).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.state.size()
+    }
+
+    fn has_log(&self) -> bool {
+        self.state.has_log()
+    }
+
+    async fn print(&self) -> Option<Print> {
+        self.output.until_idle().await;
+        self.state.look().await
+    }
+
+    async fn digest(&self) -> Option<Digest> {
+        // A state that may change at any moment, or is not on its disk, must not be taken for a copy of a version.
+        if W::OUTLIVES_AGENT || self.volatile.exists() { None } else { self.state.digest().await }
+    }
+
+    async fn is_as_loaded(&self) -> bool {
+        self.state.is_as_loaded().await
+    }
+
+    async fn forget_delivered(&self) {
+        self.output.forget().await;
+    }
+
+    fn read_mark(&self) -> Option<Mark> {
+        self.state.read_mark()
+    }
+
+    async fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
+        let (state, mark) = (self.state.clone(), mark.clone());
+        Ok(tokio::task::spawn_blocking(move || state.write_mark(&mark)).await.unwrap_or(Ok(()))?)
+    }
+
+    fn put_aside(&self, is_foreign: bool) -> Result<Option<PathBuf>, Fault> {
+        let path = self.state.path();
+        self.workload.vacate()?;
+        check_replaceable(path)?;
+        let aside =
+            if is_foreign || W::KEEPS_REPLACED { replaced::keep_aside(path) } else { replaced::put_aside(path) }?;
+        self.status.add_moved_aside(aside.clone());
+        Ok(aside)
+    }
+
+    fn give_up_saved(&self) -> Result<(), Fault> {
+        Ok(self.state.give_up_saved(&self.replaced)?)
+    }
+
+    fn put_logs_aside(&self) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
+        let mut moved = Vec::new();
+        for log in side_file::logs_of(self.state.path()) {
+            moved.extend(replaced::put_aside(&log)?.map(|aside| (log, aside)));
+        }
+        self.status.add_moved_aside(moved.iter().map(|(_, aside)| aside.clone()));
+        Ok(moved)
+    }
+
+    fn make_room(&self, size: u64) -> Result<(), Fault> {
+        // A patch needs little room. If the whole version is loaded instead and does not fit, the next attempt makes room.
+        Ok(replaced::make_room(self.state.path(), if self.output.has_version() { 0 } else { size }).map(drop)?)
+    }
+
+    async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
+        let is_to_path = options.output.is_some();
+        if is_to_path {
+            self.workload.vacate()?;
+            // A directory that is still as it was loaded has no other agent's lock in it.
+            if !self.output.has_version() {
+                let path = self.state.path().to_owned();
+                tokio::task::spawn_blocking(move || check_replaceable(&path)).await.unwrap_or(Ok(()))?;
+            }
+            self.reader.end_series().await;
+        }
+        let loaded =
+            client.clone().loading_as(self.owner).load_in_place(options, &self.replaced, &self.output).await?;
+        if is_to_path {
+            self.set_durable();
+        }
+        Ok(loaded)
+    }
+}

@@ -1,0 +1,51 @@
+//! Turns signals into orders for the agent.
+
+use std::io;
+
+use cairn_client_agent::driver::Orders;
+use cairn_client_agent::machine::Order;
+use cairn_client_protocol::hangup::Hangup;
+use rustix::process::Signal as Number;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The agent's signal handlers. Once they are installed, these signals no longer terminate the process.
+pub(super) struct Signals {
+    int: Signal,
+    term: Signal,
+    usr1: Signal,
+    usr2: Signal,
+    hup: Hangup,
+    quit: Signal,
+}
+
+impl Signals {
+    /// Must be called within a runtime.
+    pub(super) fn listen() -> io::Result<Self> {
+        Ok(Self {
+            int: signal(SignalKind::interrupt())?,
+            term: signal(SignalKind::terminate())?,
+            usr1: signal(SignalKind::user_defined1())?,
+            usr2: signal(SignalKind::user_defined2())?,
+            hup: Hangup::listen()?,
+            quit: signal(SignalKind::quit())?,
+        })
+    }
+
+    /// Waits for SIGINT or SIGTERM.
+    pub(super) async fn end(&mut self) {
+        while !matches!(self.next().await, Order::End(_)) {}
+    }
+}
+
+impl Orders for Signals {
+    async fn next(&mut self) -> Order {
+        tokio::select! {
+            _ = self.int.recv() => Order::End(Number::INT.as_raw()),
+            _ = self.term.recv() => Order::End(Number::TERM.as_raw()),
+            _ = self.usr1.recv() => Order::Save,
+            _ = self.usr2.recv() => Order::Pass(Number::USR2.as_raw()),
+            () = self.hup.recv() => Order::Pass(Number::HUP.as_raw()),
+            _ = self.quit.recv() => Order::Pass(Number::QUIT.as_raw()),
+        }
+    }
+}

@@ -1,0 +1,475 @@
+//! The state path and the marker file next to it.
+
+mod selected;
+
+use std::fs::{self, Metadata, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::ops::ControlFlow;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use cairn_client_agent::machine::{Mark, Print};
+use cairn_client_cut::Source;
+use cairn_client_files::replaced::{Replaced, sync_folder_of};
+use cairn_client_files::sibling;
+use cairn_client_files::source::SourceFile;
+use cairn_client_files::sqlite::{self, is_database};
+use cairn_client_files::synced::MARK_SUFFIX;
+use cairn_client_files::tree::sync::sync_tree;
+use cairn_client_files::tree::{self, Selection, pack_with, walk_selected};
+use cairn_client_mount as mount;
+use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_terminal::destination::around_working_dir;
+use cairn_client_terminal::report::Report;
+use cairn_store::digest::Digest;
+use cairn_store::disk::{open_regular, read_text};
+use cairn_store::name::Name;
+use cairn_store::segment::Kind;
+
+/// Maximum number of directory entries that are scanned. A larger state always counts as changed.
+const ENTRIES_MAX: usize = 1_000_000;
+/// Allowance for the file system's coarse clock. A file written more recently can be written again without its
+/// timestamps changing.
+const TICK: Duration = Duration::from_millis(50);
+
+/// The state path.
+#[derive(Clone, Debug)]
+pub struct StatePath {
+    path: PathBuf,
+    /// Whether the path was given with a trailing slash.
+    is_folder: bool,
+    /// The entries of a directory that belong to the state.
+    selection: Selection,
+}
+
+impl StatePath {
+    /// Checks that the parent directory exists and that the path can be saved and replaced. A path with a trailing
+    /// slash is a directory, and is created if it is missing.
+    pub fn open(given: &Path) -> Result<Self, Report> {
+        let failed = |doing: &str, path: &Path, error: &io::Error, hint: &str| {
+            Report::from(Fault::from(FileFault::new(doing, path, error).hint(hint)))
+        };
+        let path = std::path::absolute(around_working_dir(given).as_deref().unwrap_or(given))
+            .map_err(|error| failed("use", given, &error, "specify the path of a file or directory"))?;
+        // Strip a trailing slash: it would make lookups follow a symlink, and sibling names are derived from the
+        // path.
+        let path: PathBuf = path.components().collect();
+        if path.file_name().is_none() {
+            return Err(Report::invalid(format!("{} cannot be replaced", path.display()), "choose a path inside it"));
+        }
+        let folder = path.parent().unwrap_or(Path::new("/"));
+        match fs::metadata(folder) {
+            Ok(there) if there.is_dir() => {}
+            Ok(_) => {
+                return Err(Report::invalid(
+                    format!("{} is not a directory", folder.display()),
+                    "choose another path",
+                ));
+            }
+            Err(error) => {
+                return Err(failed("use", folder, &error, "create the directory first, or choose another path"));
+            }
+        }
+        if mount::clear_stale(&path).map_err(Fault::from)? {
+            tracing::warn!("removed the stale mount that a killed agent left at {}", path.display());
+        }
+        let is_folder = given.as_os_str().as_bytes().ends_with(b"/");
+        match fs::symlink_metadata(&path) {
+            Ok(there) if there.is_file() && is_folder => {
+                let message = format!("{} is a file, but the trailing slash means a directory", path.display());
+                return Err(Report::invalid(message, "omit the trailing slash, or choose another path"));
+            }
+            Ok(there) if there.is_file() || there.is_dir() => tree::check_unmounted(&path).map_err(|error| {
+                let hint = "choose a path inside it or next to it, so that a newer version can replace the state";
+                failed("use", &path, &error, hint)
+            })?,
+            Ok(_) => {
+                let message = format!("{} is neither a file nor a directory", path.display());
+                return Err(Report::invalid(message, "choose another path: symlinks and devices are never replaced"));
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                if is_folder {
+                    fs::create_dir(&path)
+                        .map_err(|error| failed("create", &path, &error, "create it, or choose another path"))?;
+                }
+            }
+            Err(error) => return Err(failed("use", &path, &error, "choose another path")),
+        }
+        Ok(Self { path, is_folder, selection: Selection::default() })
+    }
+
+    /// Creates the missing directory, if the path was given with a trailing slash.
+    pub(crate) fn create_folder(&self) -> Result<(), FileFault> {
+        let created = if self.is_folder { fs::create_dir(&self.path) } else { Ok(()) };
+        created.map_err(|error| FileFault::new("create", &self.path, &error))
+    }
+
+    /// Limits the state to the selected entries, if it is a directory.
+    pub(crate) fn selecting(self, selection: Selection) -> Self {
+        Self { selection, ..self }
+    }
+
+    pub(crate) fn selection(&self) -> &Selection {
+        &self.selection
+    }
+
+    /// Returns whether there is no state yet: the path does not exist, or is an empty directory given with a trailing
+    /// slash.
+    pub(crate) fn is_blank(&self) -> bool {
+        let empty = || fs::read_dir(&self.path).is_ok_and(|mut entries| entries.next().is_none());
+        self.kind().is_none() || self.is_folder && empty()
+    }
+
+    /// Returns the absolute path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Checks that the state can be saved. The command may have replaced it with a symlink.
+    pub(crate) fn check(&self) -> Result<(), FileFault> {
+        match fs::symlink_metadata(&self.path) {
+            Ok(there) if !there.is_file() && !there.is_dir() => {
+                let message = format!("{} is neither a file nor a directory", self.path.display());
+                Err(FileFault::other(message).hint("rename the state into place: symlinks are not followed"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the kind of the state, or `None` if it does not exist.
+    pub fn kind(&self) -> Option<Kind> {
+        let there = fs::symlink_metadata(&self.path).ok()?;
+        Some(if there.is_dir() { Kind::Tree } else { Kind::File })
+    }
+
+    /// Returns the files of the state, or `None` if it does not exist.
+    pub(crate) fn source(&self) -> Option<Source> {
+        Some(Source { path: self.path.clone(), kind: self.kind()?, selection: self.selection.clone() })
+    }
+
+    /// Returns whether the directory has entries that are left out of its versions.
+    fn has_excluded(&self) -> bool {
+        let count = |selection: &Selection| {
+            let mut entries = 0_usize;
+            let walked = walk_selected(&self.path, selection, &mut |_| {
+                entries += 1;
+                ControlFlow::Continue(())
+            });
+            walked.ok().map(|()| entries)
+        };
+        let excluding = Selection { dereference: false, ..self.selection.clone() };
+        !excluding.is_default() && count(&excluding).is_none_or(|saved| Some(saved) != count(&Selection::default()))
+    }
+
+    /// Returns the size in bytes if the state is a file. Returns `None` if it does not exist, or is a directory,
+    /// whose tar stream has a different size.
+    pub(crate) fn size(&self) -> Option<u64> {
+        fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file).map(|there| there.len())
+    }
+
+    /// Returns whether the state is a database with changes beside its file, which the file's digest does not cover.
+    pub(crate) fn has_log(&self) -> bool {
+        sidecars(&self.path).iter().any(|log| fs::metadata(log).is_ok_and(|there| there.len() > 0))
+    }
+
+    /// Lets a version replace the saved last state of a command without leaving a copy of it. A directory with excluded
+    /// entries is still kept, because no version has them.
+    pub(crate) fn give_up_saved(&self, replaced: &Replaced) -> Result<(), FileFault> {
+        if self.kind() == Some(Kind::Tree) {
+            if !self.has_excluded() {
+                replaced.set_saved(&self.path);
+            }
+        } else if !sidecars(&self.path).is_empty() {
+            // A load would move the side files of a database aside. The database goes first: it is useless without them.
+            let files = sqlite::sidecars(&self.path).into_iter().filter(|file| file.exists()).collect::<Vec<_>>();
+            for file in files.first().map(|_| &self.path).into_iter().chain(&files) {
+                fs::remove_file(file).map_err(|error| FileFault::new("remove", file, &error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the state is a loaded directory that has not changed since.
+    pub async fn is_as_loaded(&self) -> bool {
+        let path = self.path.clone();
+        tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
+    }
+
+    /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.
+    pub async fn look(&self) -> Option<Print> {
+        let (path, selection) = (self.path.clone(), self.selection.clone());
+        let looked = tokio::task::spawn_blocking(move || print(&path, &selection)).await;
+        match looked.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok(found) => Some(found),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            // The save will report the error.
+            Err(_) => Some(Print { file: 0, content: 0, sure: false }),
+        }
+    }
+
+    /// Makes the state durable at the path. `failed` receives an error of its files, even if the future was dropped.
+    pub(crate) async fn sync(
+        &self,
+        failed: impl FnOnce(io::Error) -> FileFault + Send + 'static,
+    ) -> Result<(), FileFault> {
+        let (path, selection) = (self.path.clone(), self.selection.clone());
+        let content = move || {
+            let followed = if path.is_dir() { selected::followed(&path, &selection)? } else { Vec::new() };
+            followed.iter().chain([&path]).try_for_each(|path| sync_content(path))
+        };
+        let path = self.path.clone();
+        let synced = tokio::task::spawn_blocking(move || {
+            content().map_err(failed)?;
+            // Sync the directory entry too, in case the state was renamed into place.
+            sync_folder_of(&path)
+        });
+        synced.await.unwrap_or_else(|error| Err(FileFault::other(error.to_string())))
+    }
+
+    /// Returns the digest of the file, or of the directory's tar stream. Reads the whole state on blocking threads.
+    pub(crate) async fn digest(&self) -> Option<Digest> {
+        let here = self.clone();
+        tokio::task::spawn_blocking(move || here.read_digest()).await.ok()?
+    }
+
+    fn read_digest(&self) -> Option<Digest> {
+        self.source()?.check_size().ok()?;
+        let mut hasher = blake3::Hasher::new();
+        match self.kind()? {
+            Kind::File => drop(hasher.update_reader(open_regular(&self.path).ok()?).ok()?),
+            Kind::Tree => {
+                let (stream, target) = io::pipe().ok()?;
+                let target = fs::File::from(OwnedFd::from(target));
+                let whole = std::thread::scope(|scope| {
+                    let packer = scope.spawn(|| {
+                        let target = target;
+                        let Self { path, selection, .. } = self;
+                        pack_with(path, selection, &target, path, &mut |_| Ok(()), &mut |_, _| Ok(None)).is_ok()
+                    });
+                    let read = hasher.update_reader(stream).is_ok();
+                    packer.join().unwrap_or(false) && read
+                });
+                whole.then_some(())?;
+            }
+        }
+        Some(Digest(hasher.finalize().into()))
+    }
+
+    /// Returns the path of a hidden sibling: a dot, the state's file name, and `end`.
+    pub fn hidden(&self, end: &str) -> PathBuf {
+        sibling(&self.path, ".", end)
+    }
+
+    fn mark_path(&self) -> PathBuf {
+        self.hidden(MARK_SUFFIX)
+    }
+
+    /// Reads the marker. Returns `None` if it is missing or damaged.
+    pub fn read_mark(&self) -> Option<Mark> {
+        read_mark_of(&self.path)
+    }
+
+    /// Returns the name that the state belongs to, if it is not `name`.
+    pub(crate) fn other_name(&self, name: &Name) -> Option<Name> {
+        self.read_mark().map(|mark| mark.name).filter(|other| other != name)
+    }
+
+    /// Assigns the path to `name` by removing another name's marker. The caller must hold the path's lock, because
+    /// the marker could otherwise belong to a running agent.
+    pub(crate) fn give_to(&self, name: &Name) -> Result<(), FileFault> {
+        let path = self.mark_path();
+        match self.other_name(name) {
+            Some(_) => fs::remove_file(&path).map_err(|error| FileFault::new("remove", &path, &error)),
+            None => Ok(()),
+        }
+    }
+
+    /// Writes the marker durably.
+    pub(crate) fn write_mark(&self, mark: &Mark) -> Result<(), FileFault> {
+        let (path, draft) = (self.mark_path(), self.hidden(".cairn-new"));
+        let failed = |error: &io::Error| FileFault::new("write", &path, error);
+        let text = serde_json::to_string(mark).map_err(|error| failed(&error.into()))?;
+        // Remove and recreate the file, so that a symlink placed there by another process is not followed.
+        let _ = fs::remove_file(&draft);
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).open(&draft).map_err(|error| failed(&error))?;
+        let written =
+            writeln!(file, "{text}").and_then(|()| file.sync_all()).and_then(|()| fs::rename(&draft, &path));
+        written.map_err(|error| {
+            let _ = fs::remove_file(&draft);
+            failed(&error)
+        })?;
+        sync_folder_of(&path)
+    }
+}
+
+/// Reads the marker of the state at `path`, without accessing that path.
+pub fn read_mark_of(path: &Path) -> Option<Mark> {
+    serde_json::from_str(&read_text(&sibling(path, ".", MARK_SUFFIX)).ok()?).ok()
+}
+
+/// Makes a file or a directory tree durable.
+fn sync_content(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+    if file.metadata()?.is_dir() {
+        return sync_tree(path, &file);
+    }
+    file.sync_all()?;
+    // A log that no longer exists has been merged into the database.
+    sidecars(path).iter().filter_map(|path| open_regular(path).ok()).try_for_each(|file| file.sync_all())
+}
+
+/// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.
+fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
+    let mut hasher = blake3::Hasher::new();
+    let there = fs::symlink_metadata(root)?;
+    let file = number(blake3::Hasher::new().update(&there.dev().to_le_bytes()).update(&there.ino().to_le_bytes()));
+    if there.is_dir() && !selection.is_default() {
+        return selected::print(root, selection, file);
+    }
+    let (mut pending, mut count, mut newest) = (sidecars(root), 0_usize, Duration::ZERO);
+    pending.push(root.to_owned());
+    while let Some(path) = pending.pop() {
+        let there = match fs::symlink_metadata(&path) {
+            // The entry was deleted during the scan, which changes the fingerprint.
+            Err(error) if error.kind() == ErrorKind::NotFound && path != root => continue,
+            there => there?,
+        };
+        add(&mut hasher, &path, &there);
+        let (seconds, nanos) = (u64::try_from(there.ctime()), u32::try_from(there.ctime_nsec()));
+        newest = newest.max(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)));
+        count += 1;
+        if count > ENTRIES_MAX {
+            return Err(io::Error::other(format!("more than {ENTRIES_MAX} entries: changes cannot be detected")));
+        }
+        if there.is_dir() {
+            let mut inside: Vec<PathBuf> =
+                fs::read_dir(&path)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
+            inside.retain(|path| !is_index(path));
+            inside.sort_unstable_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
+            pending.append(&mut inside);
+        }
+    }
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Ok(Print { file, content: number(&hasher), sure: newest.saturating_add(TICK) < now })
+}
+
+/// Returns whether `path` is the shared-memory index of an SQLite database. Snapshots modify it, and it holds no data
+/// of its own.
+fn is_index(path: &Path) -> bool {
+    let database = path.to_str().and_then(|path| path.strip_suffix("-shm")).map(Path::new);
+    database.is_some_and(|database| open_regular(database).is_ok_and(|file| is_database(database, &file)))
+}
+
+fn add(hasher: &mut blake3::Hasher, path: &Path, there: &Metadata) {
+    let name = path.as_os_str().as_bytes();
+    hasher.update(&name.len().to_le_bytes()).update(name);
+    for number in [there.dev(), there.ino(), u64::from(there.mode()), there.len()] {
+        hasher.update(&number.to_le_bytes());
+    }
+    for number in [there.mtime(), there.mtime_nsec(), there.ctime(), there.ctime_nsec()] {
+        hasher.update(&number.to_le_bytes());
+    }
+}
+
+/// Returns the first eight bytes of the hash as a number.
+fn number(hasher: &blake3::Hasher) -> u64 {
+    let hash = hasher.finalize();
+    hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+/// Returns the paths of the rollback journal and the write-ahead log if `path` is an SQLite database, and nothing
+/// otherwise. A change to the database may affect only these files.
+pub(crate) fn sidecars(path: &Path) -> Vec<PathBuf> {
+    let source = SourceFile::open_no_follow(path).ok().filter(|source| is_database(path, source.file()));
+    let [journal, log, _index] = sqlite::sidecars(path);
+    source.map(|_| vec![journal, log]).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_client_agent::machine::Held;
+    use cairn_store::segment::Epoch;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn every_change_to_a_file_changes_the_fingerprint() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StatePath::open(&dir.path().join("state")).unwrap();
+        assert_eq!((state.kind(), state.look().await), (None, None));
+        fs::write(state.path(), "one").unwrap();
+        let one = state.look().await.unwrap();
+        assert_eq!(state.digest().await, Some(Digest(blake3::hash(b"one").into())));
+        let young = Print { sure: false, ..one };
+        assert!(!young.is_still(&young), "the file may have been rewritten within the same tick");
+        let old = loop {
+            // Wait until the last change is older than a tick.
+            match state.look().await.unwrap() {
+                print if print.sure => break print,
+                _ => tokio::time::sleep(TICK).await,
+            }
+        };
+        assert!(state.look().await.unwrap().is_still(&old));
+        fs::write(state.path(), "two").unwrap();
+        let two = state.look().await.unwrap();
+        assert!(two.content != old.content && two.file == old.file);
+        assert_eq!(state.digest().await, Some(Digest(blake3::hash(b"two").into())));
+        fs::write(dir.path().join("new"), "three").unwrap();
+        fs::rename(dir.path().join("new"), state.path()).unwrap();
+        assert_ne!(state.look().await.unwrap().file, old.file, "the file was replaced");
+    }
+
+    #[tokio::test]
+    async fn change_inside_a_directory_changes_the_fingerprint() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut given = dir.path().join("tree").into_os_string();
+        given.push("/");
+        let state = StatePath::open(Path::new(&given)).unwrap();
+        assert!(state.kind() == Some(Kind::Tree) && state.is_blank());
+        fs::create_dir(state.path().join("a")).unwrap();
+        fs::write(state.path().join("a/b"), "b").unwrap();
+        let before = state.look().await.unwrap();
+        assert!(!state.is_blank());
+        fs::write(state.path().join("a/b"), "bc").unwrap();
+        assert_ne!(state.look().await.unwrap().content, before.content);
+    }
+
+    #[test]
+    fn marker_round_trips_and_a_damaged_one_reads_as_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StatePath::open(&dir.path().join("state")).unwrap();
+        assert_eq!(state.read_mark(), None);
+        let mark = Mark { claiming: true, ..Mark::new("app/state".parse().unwrap(), Epoch(7), Held::Running) };
+        state.write_mark(&mark).unwrap();
+        assert_eq!(state.read_mark(), Some(mark));
+        fs::write(state.mark_path(), "{").unwrap();
+        assert_eq!(state.read_mark(), None);
+    }
+
+    #[test]
+    fn unusable_state_paths_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink("/dev/null", &link).unwrap();
+        let (folder, to_folder) = (dir.path().join("folder"), dir.path().join("to-folder/"));
+        fs::create_dir(&folder).unwrap();
+        std::os::unix::fs::symlink(&folder, dir.path().join("to-folder")).unwrap();
+        for (path, exit) in [
+            (Path::new("/"), 2),
+            (&link, 2),
+            (&to_folder, 2),
+            (Path::new("/dev/null"), 2),
+            (&dir.path().join("no/x"), 1),
+        ] {
+            let refused = StatePath::open(path).unwrap_err();
+            assert!(refused.exit == exit && refused.hint.is_some(), "{path:?}: {refused:?}");
+        }
+        fs::write(dir.path().join("file"), "a file").unwrap();
+        let as_folder = dir.path().join("file/");
+        assert!(StatePath::open(&as_folder).err().unwrap().message.contains("is a file"));
+    }
+}

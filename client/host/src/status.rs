@@ -1,0 +1,178 @@
+//! The agent's status file in the spool, from which the nodes report its application.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use cairn_client_agent::driver::AgentConfig;
+use cairn_client_agent::machine::{Machine, Observed, Status};
+use cairn_client_protocol::lease::Moment;
+use cairn_client_protocol::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, StatusFile};
+use cairn_client_views as views;
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Version};
+use cairn_store::time::WallTime;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::capture::mounted::MountedState;
+use super::hang::HangWatch;
+use super::sync_habit::SyncHabit;
+
+/// Shortest interval between two writes. Under `--sync`, each fsync changes the status.
+const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+/// Writes the status after each change, and at each [`HEARTBEAT`]. The caller never waits for the spool's disk.
+pub(super) struct StatusReporter {
+    facts: watch::Sender<Facts>,
+    /// Removes the file when the reporter is dropped.
+    _writer: Arc<Mutex<StatusWriter>>,
+}
+
+struct StatusWriter {
+    spool: PathBuf,
+    name: Name,
+    every: Option<Duration>,
+    /// `None` while the file cannot be created. The agent then runs without it.
+    file: Option<StatusFile>,
+    has_warned: bool,
+    mounted: Option<Arc<MountedState>>,
+    sync_habit: SyncHabit,
+}
+
+#[derive(Clone, Default)]
+struct Facts {
+    machine: MachineFacts,
+    /// The former states beside the path. Each is reported while it exists.
+    moved_aside: BTreeSet<PathBuf>,
+}
+
+/// The reported parts of the machine. Their times count from the boot, so a step of the wall clock changes no age.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct MachineFacts {
+    saves: Status,
+    command: Observed,
+    epoch: Option<Epoch>,
+    received: Option<Version>,
+}
+
+impl StatusReporter {
+    pub(super) fn new(
+        spool: &Path,
+        hangs: HangWatch,
+        config: &AgentConfig,
+        mounted: Option<Arc<MountedState>>,
+    ) -> Self {
+        let mut writer = StatusWriter {
+            spool: spool.into(),
+            name: config.name.clone(),
+            every: config.settings.every,
+            file: None,
+            has_warned: false,
+            mounted,
+            sync_habit: SyncHabit::default(),
+        };
+        writer.write_or_warn(Facts::default());
+        let writer = Arc::new(Mutex::new(writer));
+        let (facts, changes) = watch::channel(Facts::default());
+        tokio::spawn(keep_writing(Arc::downgrade(&writer), changes, hangs));
+        Self { facts, _writer: writer }
+    }
+
+    /// Reports files that may have unsaved changes.
+    pub(super) fn add_moved_aside(&self, paths: impl IntoIterator<Item = PathBuf>) {
+        self.facts.send_modify(|facts| facts.moved_aside.extend(paths));
+    }
+
+    pub(super) fn update(&self, machine: &Machine) {
+        let epoch = machine.owned().map(|(epoch, _)| epoch);
+        let now = MachineFacts {
+            saves: machine.status(),
+            command: machine.observed(),
+            epoch,
+            received: machine.received(),
+        };
+        self.facts.send_if_modified(|facts| std::mem::replace(&mut facts.machine, now) != facts.machine);
+    }
+}
+
+/// Rewrites the file until the reporter is dropped.
+async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Receiver<Facts>, hangs: HangWatch) {
+    let mut heartbeat_at = Instant::now() + HEARTBEAT;
+    while !matches!(timeout_at(heartbeat_at, changes.changed()).await, Ok(Err(_))) {
+        let is_heartbeat = heartbeat_at <= Instant::now();
+        if is_heartbeat {
+            heartbeat_at = Instant::now() + HEARTBEAT;
+        }
+        let (writer, facts) = (writer.clone(), changes.borrow_and_update().clone());
+        let write = move || {
+            let Some(writer) = writer.upgrade() else { return };
+            let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+            if is_heartbeat && let Some(totals) = writer.mounted.as_deref().and_then(MountedState::totals) {
+                writer.sync_habit.sample(totals);
+            }
+            writer.write_or_warn(facts);
+        };
+        hangs.write(write).await;
+        if hangs.is_hung() {
+            changes.mark_changed();
+        }
+        sleep(WRITE_INTERVAL_MIN).await;
+    }
+}
+
+impl StatusWriter {
+    fn write_or_warn(&mut self, facts: Facts) {
+        let written = self.write(&self.status(facts));
+        if let (Err(error), false) = (&written, self.has_warned) {
+            tracing::warn!("cannot write the agent's status file: {error}");
+        }
+        self.has_warned = written.is_err();
+    }
+
+    fn write(&mut self, status: &AgentStatus) -> io::Result<()> {
+        // The file is lost if the node's data directory is replaced.
+        match self.file.take().filter(StatusFile::exists) {
+            Some(file) => self.file.insert(file).write(status),
+            None => StatusFile::with_status(&self.spool, status).map(|file| self.file = Some(file)),
+        }
+    }
+
+    fn status(&self, facts: Facts) -> AgentStatus {
+        let MachineFacts { saves, command, epoch, received } = facts.machine;
+        let moved_aside = facts.moved_aside.iter().rfind(|path| path.symlink_metadata().is_ok());
+        let now = views::wall_now();
+        let since_boot = Moment::now().since_boot();
+        let millis = |span: Duration| u64::try_from(span.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        let wall = |at: Duration| WallTime(now.0.saturating_sub(millis(since_boot.saturating_sub(at))));
+        AgentStatus {
+            name: self.name.clone(),
+            every: self.every,
+            saved_at: saves.saved_at.map(wall),
+            unsaved_since: saves.unsaved_since.map(wall),
+            failed_saves: saves.failures,
+            reason: saves.reason,
+            activity: Some(Activity {
+                written_at: now,
+                stage: command.stage,
+                epoch,
+                started_at: command.started_at.map(wall),
+                health: command.health,
+                pause_ms: command.pause.map(millis),
+                received,
+                is_stalled: command.is_stalled,
+                is_returning: command.is_returning,
+                is_managed: command.is_managed,
+                is_exiting: command.is_exiting,
+            }),
+            evidence: Evidence {
+                proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
+                bypass: self.mounted.as_deref().and_then(MountedState::bypass),
+                moved_aside: moved_aside.map(|path| path.display().to_string()),
+                rarely_syncs: self.sync_habit.is_rare(),
+            },
+        }
+    }
+}

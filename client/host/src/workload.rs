@@ -1,0 +1,80 @@
+//! The processes that use a state. They are all that differs between the hosts on Linux.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairn_client_agent::host::{GuardedCommand, MachineStep};
+use cairn_client_agent::machine::Note;
+use cairn_client_guard::child::{GuardedChild, Program};
+use cairn_client_guard::pauser::CurrentPauser;
+use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_protocol::lease::Term;
+use tokio::sync::watch;
+
+/// The inputs of one run.
+pub struct Launch {
+    /// The environment of a command.
+    pub(super) variables: Vec<(&'static str, OsString)>,
+    /// The file that a command's guard locks.
+    pub(super) lock: PathBuf,
+    /// The deadlines of the lease, which each renewal moves.
+    pub terms: watch::Receiver<Term>,
+    /// The place for the means to pause this run.
+    pub pauser: CurrentPauser,
+}
+
+/// The processes that the agent's machine calls its command.
+#[expect(async_fn_in_trait, reason = "the driver runs on one thread, so its futures need not be `Send`")]
+pub trait Workload {
+    /// One run under a guard.
+    type Run: GuardedCommand;
+
+    /// Whether the processes can outlive an agent, and write to the state before the next one has started a run.
+    const OUTLIVES_AGENT: bool = false;
+    /// Whether only an operator deletes a state that was moved aside.
+    const KEEPS_REPLACED: bool = false;
+
+    /// Starts a run.
+    async fn start(&self, launch: Launch) -> io::Result<Self::Run>;
+
+    /// Returns whether the agent can find the processes.
+    fn is_visible(&self) -> bool;
+
+    /// Returns the working directory of hooks.
+    fn folder(&self) -> &Path;
+
+    /// Checks that the name may be claimed now.
+    async fn check_claim(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    /// Ends the processes that have outlived a run, because the state is about to be replaced.
+    fn vacate(&self) -> Result<(), FileFault> {
+        Ok(())
+    }
+
+    /// Receives each message for the user, and returns the one to log.
+    fn relay(&self, note: Note) -> Option<Note> {
+        Some(note)
+    }
+
+    /// Receives each step of the machine.
+    fn observe(&self, _step: &MachineStep<'_>) {}
+}
+
+impl Workload for Program {
+    type Run = GuardedChild;
+
+    async fn start(&self, launch: Launch) -> io::Result<GuardedChild> {
+        GuardedChild::start(self, &launch.variables, &launch.lock, launch.terms, launch.pauser).await
+    }
+
+    fn is_visible(&self) -> bool {
+        !self.command.is_empty()
+    }
+
+    fn folder(&self) -> &Path {
+        &self.folder
+    }
+}

@@ -1,0 +1,237 @@
+//! The agent's connection to the node plugin: a socket at its standard input.
+//!
+//! The agent writes one [`Notice`] per line. Any byte from the plugin asks it to leave: to save the volume, release it
+//! and exit.
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::future::pending;
+use std::io;
+use std::time::Duration;
+
+use cairn_client_agent::driver::Orders;
+use cairn_client_agent::host::MachineStep;
+use cairn_client_agent::machine::{Event, Here, Note, Order, Topic};
+use cairn_client_guard::messages::socket_at_stdin;
+use cairn_client_protocol::status_file::Stage;
+use cairn_store::node::NodeName;
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+use tokio::net::UnixStream;
+use tokio::sync::{Notify, watch};
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The words of `cairn run` in the agent's messages, and their counterparts for a volume.
+const WORDS: [(&str, &str); 6] = [
+    (", or leave it out with --exclude", ""),
+    ("--pause-max", "pauseMax"),
+    ("--capture mount", "capture: mount"),
+    ("--replicas", "replicas"),
+    ("the command", "the pod"),
+    ("retrying after an error: ", ""),
+];
+
+/// A message to the plugin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Notice {
+    /// Whether the volume may be published. Earlier trouble is over.
+    Ready(bool),
+    Trouble(Reason, String),
+    /// Another host's lease is no longer in the way.
+    WaitEnded,
+    /// The agent does not hang.
+    Heartbeat,
+}
+
+/// The reason of a Kubernetes event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Reason {
+    Waiting,
+    SaveFailed,
+    LeaseLost,
+    StateSetAside,
+    StateMissing,
+    DiskFailed,
+    AgentFailed,
+}
+
+impl Reason {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Waiting => "Waiting",
+            Self::SaveFailed => "SaveFailed",
+            Self::LeaseLost => "LeaseLost",
+            Self::StateSetAside => "StateSetAside",
+            Self::StateMissing => "StateMissing",
+            Self::DiskFailed => "DiskFailed",
+            Self::AgentFailed => "AgentFailed",
+        }
+    }
+}
+
+/// The facts that decide when an agent leaves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Progress {
+    is_asked_to_leave: bool,
+    stage: Stage,
+    /// Whether this host may have the lease, or the newest state.
+    is_involved: bool,
+}
+
+impl Progress {
+    /// Returns whether to end the machine now. At any other time it would abandon a rollback, or exit without a save.
+    fn may_end(&self) -> bool {
+        self.is_asked_to_leave && (self.stage == Stage::Running || self.stage == Stage::Standby && !self.is_involved)
+    }
+}
+
+pub(super) struct Plugin {
+    socket: UnixStream,
+    progress: watch::Sender<Progress>,
+    /// The last other node that was seen to own the name.
+    predecessor: RefCell<Option<NodeName>>,
+    is_leased_elsewhere: Cell<bool>,
+    started: Notify,
+}
+
+impl Plugin {
+    pub(super) fn at_stdin(is_asked_to_leave: bool) -> io::Result<Self> {
+        let progress = watch::Sender::new(Progress { is_asked_to_leave, ..Progress::default() });
+        Ok(Self {
+            socket: socket_at_stdin()?,
+            progress,
+            predecessor: RefCell::default(),
+            is_leased_elsewhere: Cell::default(),
+            started: Notify::new(),
+        })
+    }
+
+    /// Receives the plugin's request until the plugin exits.
+    pub(super) async fn until_closed(&self) {
+        while self.socket.readable().await.is_ok() {
+            match self.socket.try_read(&mut [0]) {
+                Ok(1..) => self.progress.send_modify(|progress| progress.is_asked_to_leave = true),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return,
+            }
+        }
+    }
+
+    /// Must run in the same task as the machine, so that the heartbeats stop with it.
+    pub(super) async fn send_heartbeats(&self) -> Infallible {
+        loop {
+            self.send(&Notice::Heartbeat);
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn set_involved(&self, is_involved: bool) {
+        self.progress.send_modify(|progress| progress.is_involved = is_involved);
+    }
+
+    pub(super) fn orders(&self) -> impl Orders {
+        Departure(Some(self.progress.subscribe()))
+    }
+
+    /// Waits for the start of a run, and returns the other node that owned the name before.
+    pub(super) async fn next_run(&self) -> Option<NodeName> {
+        self.started.notified().await;
+        self.predecessor.take()
+    }
+
+    pub(super) fn observe(&self, step: &MachineStep<'_>) {
+        let before = *self.progress.borrow();
+        let mut now = Progress { stage: step.machine.observed().stage, ..before };
+        match step.event {
+            Event::Seen(Some(seen), here) => {
+                now.is_involved = seen.ours || matches!(here, Here::Ours { .. });
+                let is_leased_elsewhere = !seen.ours && seen.lease.is_some();
+                if self.is_leased_elsewhere.replace(is_leased_elsewhere) && !is_leased_elsewhere {
+                    self.send(&Notice::WaitEnded);
+                }
+                if !seen.ours {
+                    self.predecessor.replace(seen.owner.clone());
+                }
+            }
+            // The load has ended, so only the other host's lease is in the way.
+            Event::Received { .. } if self.is_leased_elsewhere.get() => {
+                if let Some(owner) = &*self.predecessor.borrow() {
+                    let remedy = "stop its pod there, give a Deployment the strategy Recreate, or use two claims";
+                    self.warn(Reason::Waiting, format!("the volume is in use on another host, {owner}; {remedy}"));
+                }
+            }
+            Event::Claimed { .. } => now.is_involved = true,
+            Event::Started(_) => self.started.notify_one(),
+            _ => {}
+        }
+        self.progress.send_replace(now);
+        if now.stage != before.stage {
+            self.send(&Notice::Ready(now.stage == Stage::Running));
+        }
+    }
+
+    /// Rewords a message of the machine for a volume, and passes trouble on to the plugin.
+    pub(super) fn relay(&self, note: Note) -> Option<Note> {
+        let mut text = WORDS.iter().fold(note.text, |text, (from, to)| text.replace(from, to));
+        match note.topic {
+            Topic::Started => text = "pods can use the volume".into(),
+            Topic::Ending => text = "the volume is leaving this host".into(),
+            Topic::Ended => return None,
+            Topic::Waiting => self.warn(Reason::Waiting, text.clone()),
+            Topic::SaveFailed => self.warn(Reason::SaveFailed, text.clone()),
+            Topic::Lost => self.warn(Reason::LeaseLost, text.clone()),
+            Topic::Replaced => self.warn(Reason::StateSetAside, text.clone()),
+            _ => {}
+        }
+        Some(Note { text, ..note })
+    }
+
+    pub(super) fn warn(&self, reason: Reason, text: String) {
+        let hint = match reason {
+            Reason::LeaseLost => "; check this host's network, and run `cairn cluster health`",
+            Reason::SaveFailed => "; the save is retried, so keep this host running until it succeeds",
+            Reason::StateSetAside => "; copy what you need from there, and delete it",
+            _ => "",
+        };
+        self.send(&Notice::Trouble(reason, text + hint));
+    }
+
+    fn send(&self, notice: &Notice) {
+        let Ok(line) = serde_json::to_string(notice) else { return };
+        // A plugin that does not read must not hold up the saves. It checks the guard before it publishes.
+        let _ = rustix::io::write(&self.socket, (line + "\n").as_bytes());
+    }
+}
+
+/// The one order of a volume's agent. `None` once it is given.
+struct Departure(Option<watch::Receiver<Progress>>);
+
+impl Orders for Departure {
+    async fn next(&mut self) -> Order {
+        let Some(progress) = &mut self.0 else { return pending().await };
+        // The sender outlives the machine.
+        let _ = progress.wait_for(Progress::may_end).await;
+        self.0 = None;
+        Order::End(Signal::TERM.as_raw())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agent_leaves_only_from_a_run_or_with_nothing_to_save() {
+        for (stage, is_involved, expected) in [
+            (Stage::Running, true, true),
+            (Stage::Standby, false, true),
+            (Stage::Standby, true, false),
+            (Stage::Starting, true, false),
+            (Stage::Stopping, true, false),
+        ] {
+            let may_end = |is_asked_to_leave| Progress { is_asked_to_leave, stage, is_involved }.may_end();
+            assert_eq!([false, true].map(may_end), [false, expected], "{stage:?}");
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! A small client of the Kubernetes API server. Each method makes one attempt.
+//!
+//! Every change names the uid or the version of the object that it was decided on, so a caller with a stale view
+//! changes nothing. `cache` keeps a collection in memory.
+
+pub(super) mod cache;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairn_client_terminal::report::Report;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode, Url};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::objects::{ObjectRef, Pod, Resource};
+
+/// Directory in which the kubelet provides the pod's token and the server's authority.
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Short, so that a retry soon reaches another API server if one has failed with its host.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Idle time after which TCP checks that the server still exists.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Largest reply, and largest line of a watch, in bytes.
+const REPLY_BYTES_MAX: usize = 64 << 20;
+/// Number of objects in one page of a list.
+const PAGE_OBJECTS: usize = 250;
+/// Maximum number of objects in a list or a cache.
+const OBJECTS_MAX: usize = 100_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the Kubernetes API server replied {status}: {message}")]
+    Refused { status: StatusCode, message: String },
+    #[error("a request to the Kubernetes API server failed: {0:#}")]
+    Failed(anyhow::Error),
+}
+
+impl Error {
+    fn failed(cause: impl Into<anyhow::Error>) -> Self {
+        Self::Failed(cause.into())
+    }
+
+    fn exceeds(limit: usize, unit: &str) -> Self {
+        Self::Failed(anyhow::anyhow!("the reply has more than {limit} {unit}"))
+    }
+
+    fn is(&self, expected: StatusCode) -> bool {
+        matches!(self, Self::Refused { status, .. } if *status == expected)
+    }
+
+    /// Returns whether the same request would be refused again.
+    pub(super) fn is_final(&self) -> bool {
+        [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::UNPROCESSABLE_ENTITY]
+            .into_iter()
+            .any(|status| self.is(status))
+    }
+}
+
+impl From<Error> for Report {
+    fn from(error: Error) -> Self {
+        Self { hint: None, ..Self::internal(error.to_string()) }
+    }
+}
+
+/// How an object is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Deletion {
+    Graceful,
+    /// Without waiting for the kubelet to stop the pod.
+    Forced,
+}
+
+#[derive(Deserialize)]
+struct Page<T> {
+    metadata: PageMetadata,
+    items: Option<Vec<T>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PageMetadata {
+    resource_version: String,
+    r#continue: String,
+}
+
+#[derive(Clone)]
+pub(super) struct Api {
+    http: reqwest::Client,
+    server: Url,
+    token_file: PathBuf,
+}
+
+impl Api {
+    /// Returns a client that acts as the pod's service account.
+    pub(super) fn in_cluster() -> Result<Self, Report> {
+        let variable = |name| {
+            let hint = "install the Helm chart, which runs this command in a pod";
+            std::env::var(name).map_err(|_| Report::invalid(format!("{name} is not set"), hint))
+        };
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let host = if host.contains(':') { format!("[{host}]") } else { host };
+        let server = format!("https://{host}:{}", variable("KUBERNETES_SERVICE_PORT")?);
+        let account = Path::new(ACCOUNT_DIR);
+        let authority =
+            std::fs::read(account.join("ca.crt")).map_err(Report::io(format!("cannot read {ACCOUNT_DIR}/ca.crt")))?;
+        Ok(Self::new(&server, &authority, account.join("token"))?)
+    }
+
+    fn new(server: &str, authority: &[u8], token_file: PathBuf) -> Result<Self, Error> {
+        // An error means that it is already installed.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let http = reqwest::Client::builder()
+            .tls_certs_only(Certificate::from_pem_bundle(authority).map_err(Error::failed)?)
+            .user_agent(concat!("cairn/", env!("CARGO_PKG_VERSION")))
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            // With HTTP/2, all requests would wait on one dead connection.
+            .http1_only()
+            .tcp_keepalive(KEEPALIVE)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT)
+            .build()
+            .map_err(Error::failed)?;
+        Ok(Self { http, server: server.parse::<Url>().map_err(Error::failed)?, token_file })
+    }
+
+    /// Returns the current state of an object, or `None` if it does not exist.
+    pub(super) async fn get<T: Resource>(&self, namespace: &str, name: &str) -> Result<Option<T>, Error> {
+        match self.send(self.request::<T>(Method::GET, namespace, name, &[])).await {
+            Err(error) if error.is(StatusCode::NOT_FOUND) => Ok(None),
+            response => decode(response?).await.map(Some),
+        }
+    }
+
+    /// Returns the objects that match `query` and `keep`, and the version of the collection.
+    pub(super) async fn list<T: Resource>(
+        &self,
+        namespace: &str,
+        query: &[(&str, &str)],
+        keep: impl Fn(&T) -> bool,
+    ) -> Result<(Vec<T>, String), Error> {
+        let limit = PAGE_OBJECTS.to_string();
+        let mut objects = Vec::new();
+        let mut next = String::new();
+        for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
+            let query = [query, &[("limit", &limit), ("continue", &next)]].concat();
+            let response = self.send(self.request::<T>(Method::GET, namespace, "", &query)).await?;
+            let page: Page<T> = decode(response).await?;
+            objects.extend(page.items.into_iter().flatten().filter(&keep));
+            if page.metadata.r#continue.is_empty() {
+                return Ok((objects, page.metadata.resource_version));
+            }
+            next = page.metadata.r#continue;
+        }
+        Err(Error::exceeds(OBJECTS_MAX, T::PLURAL))
+    }
+
+    /// Returns a host's pods that have claims, from the server's cache, which has an index by host.
+    pub(super) async fn pods_on(&self, host: &str) -> Result<Vec<Pod>, Error> {
+        let selector = format!("spec.nodeName={host}");
+        let query = [("fieldSelector", selector.as_str()), ("resourceVersion", "0")];
+        Ok(self.list("", &query, |pod: &Pod| pod.claims().next().is_some()).await?.0)
+    }
+
+    /// Creates an object. Returns `false` if it exists, or its namespace does not.
+    pub(super) async fn create<T: Resource>(&self, namespace: &str, object: &Value) -> Result<bool, Error> {
+        self.change(self.request::<T>(Method::POST, namespace, "", &[]), "application/json", object).await
+    }
+
+    /// Applies a JSON merge patch. Returns `false` if the object has changed since it was read.
+    pub(super) async fn patch<T: Resource>(&self, object: &T, mut patch: Value) -> Result<bool, Error> {
+        let metadata = object.metadata();
+        if let Some(fields) = patch.as_object_mut()
+            && let Value::Object(fields) = fields.entry("metadata").or_insert_with(|| json!({}))
+        {
+            fields.insert("resourceVersion".into(), json!(metadata.resource_version));
+        }
+        let request = self.request::<T>(Method::PATCH, &metadata.namespace, &metadata.name, &[]);
+        self.change(request, "application/merge-patch+json", &patch).await
+    }
+
+    /// Deletes an object. Returns `false` if no object with that name and uid exists.
+    pub(super) async fn delete<T: Resource>(&self, object: &ObjectRef, deletion: Deletion) -> Result<bool, Error> {
+        let grace = (deletion == Deletion::Forced).then_some(0);
+        let options = json!({ "preconditions": { "uid": object.uid }, "gracePeriodSeconds": grace });
+        let request = self.request::<T>(Method::DELETE, &object.namespace, &object.name, &[]);
+        self.change(request, "application/json", &options).await
+    }
+
+    async fn change(&self, request: RequestBuilder, content_type: &str, body: &Value) -> Result<bool, Error> {
+        match self.send(request.header(CONTENT_TYPE, content_type).body(body.to_string())).await {
+            Err(error) if error.is(StatusCode::CONFLICT) || error.is(StatusCode::NOT_FOUND) => Ok(false),
+            response => read(response?).await.map(|_| true),
+        }
+    }
+
+    /// Starts a request. An empty `namespace` means the whole cluster, and an empty `name` the collection.
+    fn request<T: Resource>(
+        &self,
+        method: Method,
+        namespace: &str,
+        name: &str,
+        query: &[(&str, &str)],
+    ) -> RequestBuilder {
+        let mut url = self.server.clone();
+        url.set_path(T::GROUP);
+        if let Ok(mut path) = url.path_segments_mut() {
+            if !namespace.is_empty() {
+                path.extend(["namespaces", namespace]);
+            }
+            path.push(T::PLURAL).extend(Some(name).filter(|name| !name.is_empty()));
+        }
+        for (key, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
+            url.query_pairs_mut().append_pair(key, value);
+        }
+        self.http.request(method, url)
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Response, Error> {
+        // The kubelet replaces the token before it expires.
+        let token = tokio::fs::read_to_string(&self.token_file)
+            .await
+            .map_err(|error| Error::Failed(anyhow::anyhow!("cannot read {}: {error}", self.token_file.display())))?;
+        let response = request.bearer_auth(token.trim()).send().await.map_err(Error::failed)?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        Err(refusal(status, &decode(response).await.unwrap_or_default()))
+    }
+}
+
+/// Converts a Status object.
+fn refusal(status: StatusCode, body: &Value) -> Error {
+    Error::Refused { status, message: body.get("message").and_then(Value::as_str).unwrap_or("no reason").into() }
+}
+
+async fn decode<T: DeserializeOwned>(response: Response) -> Result<T, Error> {
+    serde_json::from_slice(&read(response).await?).map_err(Error::failed)
+}
+
+async fn read(mut response: Response) -> Result<Vec<u8>, Error> {
+    let mut body = Vec::new();
+    while read_more(&mut response, &mut body).await? {}
+    Ok(body)
+}
+
+/// Appends the next bytes of a reply to `buffer`. Returns `false` at its end.
+async fn read_more(response: &mut Response, buffer: &mut Vec<u8>) -> Result<bool, Error> {
+    let Some(chunk) = response.chunk().await.map_err(Error::failed)? else { return Ok(false) };
+    if buffer.len() + chunk.len() > REPLY_BYTES_MAX {
+        return Err(Error::exceeds(REPLY_BYTES_MAX, "bytes"));
+    }
+    buffer.extend_from_slice(&chunk);
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,55 @@
+//! The control loops, which act on the whole cluster.
+//!
+//! They run on each host whose node is a voter, so on at most five. There is no election to wait for when one of these
+//! hosts fails. Every action is idempotent and conditional, so several hosts may attempt it.
+//!
+//! - `provision`: creates a volume for each claim; `reclaim`: deletes released volumes;
+//! - `failover`: moves pods off failed hosts; `hosts`: labels, ends taints, and replaces lost members;
+//! - `context`: the clients and caches that they share; `attempts`: their back-off.
+
+mod attempts;
+mod context;
+mod failover;
+mod hosts;
+mod provision;
+mod reclaim;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use cairn_client_requests::connection::Client;
+
+use self::context::Context;
+use super::handle::Kubernetes;
+use super::names;
+
+/// Interval between checks whether the local node is a voter.
+const ROLE_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bool) -> Infallible {
+    let member = names::member_of(host);
+    loop {
+        await_role(cairn, &member, true).await;
+        tracing::info!("this node is a voter; starting the control loops");
+        let context = Context::new(kube, cairn);
+        tokio::select! {
+            () = await_role(cairn, &member, false) => tracing::info!("this node is no longer a voter"),
+            never = context.follow() => return never,
+            never = provision::run(&context) => return never,
+            never = reclaim::run(&context) => return never,
+            never = hosts::run(&context) => return never,
+            never = failover::run(&context, evict) => return never,
+        }
+    }
+}
+
+async fn await_role(cairn: &Client, member: &str, is_voter: bool) {
+    loop {
+        if let Ok(nodes) = cairn.nodes().await
+            && nodes.iter().any(|node| node.voter && node.name.to_string() == member) == is_voter
+        {
+            return;
+        }
+        tokio::time::sleep(ROLE_INTERVAL).await;
+    }
+}

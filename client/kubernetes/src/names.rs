@@ -1,0 +1,56 @@
+//! The names that Cairn and Kubernetes use for each other's objects. They are stored, so they must never change.
+
+/// The CSI driver and provisioner.
+pub(super) const DRIVER: &str = "csi.cairn.internal";
+/// Label of the hosts that are members. Volumes require the value `true`, which is `down` while the node is down.
+pub(super) const MEMBER_LABEL: &str = "csi.cairn.internal/member";
+/// Annotation of a host that has lost its data directory. The value is the id of the member that it was.
+pub(super) const REPLACES_ANNOTATION: &str = "csi.cairn.internal/replaces";
+/// Annotation with which an operator keeps a host's next pod from starting its node.
+pub(super) const OFFLINE_ANNOTATION: &str = "csi.cairn.internal/offline";
+/// Annotation of a PersistentVolume that a pod has used, and that must therefore never start empty again.
+pub(super) const USED_ANNOTATION: &str = "csi.cairn.internal/used";
+/// Taint of a failed host.
+pub(super) const TAINT: &str = "csi.cairn.internal/lease-expired";
+/// Finalizer that keeps a PersistentVolume until its reclaim policy has been applied.
+pub(super) const FINALIZER: &str = "csi.cairn.internal/reclaim";
+/// The Secret that records the creation of the cluster.
+pub(super) const CLUSTER_SECRET: &str = "cairn-cluster";
+
+const SEGMENT_PREFIX: &str = "kubernetes/";
+/// Longest name of a member, in bytes. Kubernetes allows 253.
+const MEMBER_BYTES_MAX: usize = 63;
+
+/// Returns the name of the member on a host.
+pub(super) fn member_of(host: &str) -> String {
+    if host.len() <= MEMBER_BYTES_MAX {
+        return host.into();
+    }
+    format!("{host:.50}-{:.12}", blake3::hash(host.as_bytes()).to_hex().as_str())
+}
+
+/// Returns the name of a claim's segment. The uid keeps a new claim from inheriting the data of a deleted one.
+pub(super) fn segment_of(namespace: &str, claim: &str, uid: &str) -> String {
+    format!("{SEGMENT_PREFIX}{namespace}/{claim:.160}/{uid:.8}")
+}
+
+/// Returns the namespace and the name of the claim for which a segment was probably created.
+pub(super) fn claim_of(segment: &str) -> Option<(&str, &str)> {
+    let mut parts = segment.strip_prefix(SEGMENT_PREFIX)?.split('/');
+    parts.next().zip(parts.next())
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_store::name::Name;
+    use cairn_store::node::NodeName;
+
+    use super::*;
+
+    #[test]
+    fn longest_names_of_kubernetes_give_valid_and_distinct_names() {
+        let [first, second] = ["a", "b"].map(|end| member_of(&format!("{}{end}", "h".repeat(252))));
+        assert!(first.parse::<NodeName>().is_ok() && first != second, "{first}");
+        assert!(segment_of(&"n".repeat(63), &"c".repeat(253), &"0".repeat(36)).parse::<Name>().is_ok());
+    }
+}

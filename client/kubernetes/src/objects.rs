@@ -1,0 +1,298 @@
+//! The fields of Kubernetes objects that Cairn reads. Objects are changed by patches, so other fields are never lost.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::names::{DRIVER, TAINT, segment_of};
+
+/// A kind of object.
+pub(super) trait Resource: DeserializeOwned + Clone {
+    /// Path of the API group and its version.
+    const GROUP: &'static str;
+    /// Name of the collection.
+    const PLURAL: &'static str;
+
+    fn metadata(&self) -> &Metadata;
+}
+
+macro_rules! resources {
+    ($($kind:ty: $group:literal, $plural:literal;)*) => {$(
+        impl Resource for $kind {
+            const GROUP: &'static str = $group;
+            const PLURAL: &'static str = $plural;
+
+            fn metadata(&self) -> &Metadata {
+                &self.metadata
+            }
+        }
+    )*};
+}
+
+resources! {
+    Budget: "apis/policy/v1", "poddisruptionbudgets";
+    Claim: "api/v1", "persistentvolumeclaims";
+    Class: "apis/storage.k8s.io/v1", "storageclasses";
+    Heartbeat: "apis/coordination.k8s.io/v1", "leases";
+    Host: "api/v1", "nodes";
+    Pod: "api/v1", "pods";
+    Secret: "api/v1", "secrets";
+    StoredEvent: "api/v1", "events";
+    Volume: "api/v1", "persistentvolumes";
+}
+
+/// The identity of an object. The namespace is empty for an object of the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ObjectRef {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+}
+
+impl ObjectRef {
+    /// Returns the name of this claim's segment.
+    pub(super) fn segment(&self) -> String {
+        segment_of(&self.namespace, &self.name, &self.uid)
+    }
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Metadata {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+    pub(super) resource_version: String,
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) annotations: BTreeMap<String, String>,
+    pub(super) finalizers: Vec<String>,
+    pub(super) owner_references: Vec<ObjectRef>,
+    deletion_timestamp: Option<String>,
+}
+
+impl Metadata {
+    pub(super) fn reference(&self) -> ObjectRef {
+        ObjectRef { namespace: self.namespace.clone(), name: self.name.clone(), uid: self.uid.clone() }
+    }
+
+    pub(super) fn annotation(&self, key: &str) -> Option<&str> {
+        self.annotations.get(key).map(String::as_str)
+    }
+
+    pub(super) fn is_terminating(&self) -> bool {
+        self.deletion_timestamp.is_some()
+    }
+}
+
+/// An object with a specification and a status.
+#[derive(Clone, Deserialize)]
+pub(super) struct Object<Spec> {
+    pub(super) metadata: Metadata,
+    pub(super) spec: Spec,
+    #[serde(default)]
+    pub(super) status: Status,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub(super) phase: String,
+    conditions: Vec<Value>,
+    addresses: Vec<Value>,
+}
+
+impl Status {
+    fn readiness(&self) -> Option<&str> {
+        self.conditions.iter().find(|condition| text(condition, "type") == "Ready").map(|ready| text(ready, "status"))
+    }
+}
+
+/// Returns a text field of a JSON object. Kubernetes omits empty ones.
+fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    object.get(field).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A PersistentVolumeClaim.
+pub(super) type Claim = Object<ClaimSpec>;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct ClaimSpec {
+    pub(super) access_modes: Vec<String>,
+    pub(super) storage_class_name: String,
+    pub(super) volume_attributes_class_name: String,
+    pub(super) volume_mode: String,
+    pub(super) volume_name: String,
+    pub(super) resources: Value,
+    pub(super) selector: Option<Value>,
+    /// Also set by the API server for a claim with a `dataSource`.
+    pub(super) data_source_ref: Option<Value>,
+}
+
+/// A PersistentVolume.
+pub(super) type Volume = Object<VolumeSpec>;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct VolumeSpec {
+    pub(super) claim_ref: Option<ObjectRef>,
+    pub(super) persistent_volume_reclaim_policy: String,
+    csi: Value,
+}
+
+impl Volume {
+    /// Returns the name of the volume's segment, or `None` for a volume of another driver.
+    pub(super) fn segment(&self) -> Option<&str> {
+        (text(&self.spec.csi, "driver") == DRIVER).then(|| text(&self.spec.csi, "volumeHandle"))
+    }
+
+    pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {
+        self.spec.claim_ref.as_ref().filter(|_| self.status.phase == "Bound")
+    }
+}
+
+/// A StorageClass.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Class {
+    pub(super) metadata: Metadata,
+    pub(super) provisioner: String,
+    pub(super) parameters: BTreeMap<String, String>,
+    pub(super) reclaim_policy: String,
+    pub(super) mount_options: Vec<String>,
+    pub(super) allowed_topologies: Vec<Value>,
+}
+
+/// A Node of Kubernetes.
+pub(super) type Host = Object<HostSpec>;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct HostSpec {
+    taints: Vec<Value>,
+}
+
+impl Host {
+    /// Returns the first internal address, or else the first external one.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        let first = |kind| self.status.addresses.iter().find(|address| text(address, "type") == kind);
+        text(first("InternalIP").or_else(|| first("ExternalIP"))?, "address").parse().ok()
+    }
+
+    /// Returns whether Kubernetes has stopped waiting for the kubelet's heartbeats.
+    pub(super) fn has_lost_kubelet(&self) -> bool {
+        self.status.readiness() == Some("Unknown")
+    }
+
+    /// Returns whether the host has Cairn's taint.
+    pub(super) fn is_tainted(&self) -> bool {
+        self.spec.taints.iter().any(|taint| text(taint, "key") == TAINT)
+    }
+
+    /// Returns all taints but Cairn's.
+    pub(super) fn other_taints(&self) -> Vec<Value> {
+        self.spec.taints.iter().filter(|taint| text(taint, "key") != TAINT).cloned().collect()
+    }
+}
+
+/// The Lease that a kubelet renews.
+pub(super) type Heartbeat = Object<HeartbeatSpec>;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct HeartbeatSpec {
+    pub(super) lease_duration_seconds: u32,
+    pub(super) renew_time: Option<String>,
+}
+
+pub(super) type Pod = Object<PodSpec>;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PodSpec {
+    volumes: Vec<Value>,
+    tolerations: Vec<Value>,
+}
+
+impl Pod {
+    /// Returns the names of the pod's claims, including those of its ephemeral volumes.
+    pub(super) fn claims(&self) -> impl Iterator<Item = String> {
+        self.spec.volumes.iter().filter_map(|volume| match volume.get("persistentVolumeClaim") {
+            Some(source) => Some(text(source, "claimName").to_owned()),
+            None => volume.get("ephemeral").map(|_| format!("{}-{}", self.metadata.name, text(volume, "name"))),
+        })
+    }
+
+    pub(super) fn uses(&self, claim: &ObjectRef) -> bool {
+        self.metadata.namespace == claim.namespace && self.claims().any(|name| name == claim.name)
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.status.readiness() == Some("True")
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    /// Returns whether the pod tolerates Cairn's taint, or has bypassed the scheduler and not reached its kubelet.
+    pub(super) fn ignores_taint(&self) -> bool {
+        let tolerates = |rule: &Value| {
+            ["", TAINT].contains(&text(rule, "key")) && ["", "NoSchedule"].contains(&text(rule, "effect"))
+        };
+        self.spec.tolerations.iter().any(tolerates)
+            || !self.status.conditions.iter().any(|condition| text(condition, "type") == "PodScheduled")
+    }
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Secret {
+    metadata: Metadata,
+    data: BTreeMap<String, String>,
+}
+
+impl Secret {
+    pub(super) fn text(&self, key: &str) -> Option<String> {
+        String::from_utf8(base64_simd::STANDARD.decode_to_vec(self.data.get(key)?).ok()?).ok()
+    }
+}
+
+/// A PodDisruptionBudget.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Budget {
+    pub(super) metadata: Metadata,
+    status: BudgetStatus,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct BudgetStatus {
+    current_healthy: u32,
+    desired_healthy: u32,
+    expected_pods: u32,
+    disruptions_allowed: u32,
+}
+
+impl Budget {
+    /// Returns whether the budget allows no disruption, and lacks a pod that could change that.
+    pub(super) fn awaits_pod(&self) -> bool {
+        let BudgetStatus { current_healthy, desired_healthy, expected_pods, disruptions_allowed } = self.status;
+        disruptions_allowed == 0 && expected_pods > 0 && current_healthy < expected_pods.max(desired_healthy)
+    }
+}
+
+/// An Event.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct StoredEvent {
+    metadata: Metadata,
+    pub(super) message: String,
+    pub(super) count: u32,
+    pub(super) last_timestamp: Option<String>,
+}

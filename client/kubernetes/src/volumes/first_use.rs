@@ -1,0 +1,49 @@
+//! Lets a volume start empty only once.
+//!
+//! A name without a version is either new or lost, for example after `cairn rm`. Cairn cannot distinguish the two, so the
+//! PersistentVolume is annotated after version 1 is saved, and before a pod can write.
+
+use serde_json::json;
+
+use crate::agent::directory::Pod;
+use crate::agent::spec::Spec;
+use crate::agent::target;
+use crate::api::Api;
+use crate::names::USED_ANNOTATION;
+use crate::objects::Volume;
+
+fn is_used(volume: &Volume) -> bool {
+    volume.metadata.annotation(USED_ANNOTATION).is_some()
+}
+
+/// Returns the reason why a volume without a version must not start empty, or `None` if it may.
+pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<String>> {
+    let name = spec.name.as_str();
+    if !spec.parameters.may_create {
+        return Ok(Some(format!(
+            "the cluster has no version of {name}; set volumeHandle to a name that `cairn ls` shows, or add create: \
+             \"true\" to volumeAttributes"
+        )));
+    }
+    let (volumes, _) = api.list("", &[], |volume: &Volume| volume.segment() == Some(name)).await?;
+    anyhow::ensure!(!volumes.is_empty(), "no PersistentVolume has the volumeHandle {name}");
+    Ok(volumes.into_iter().find(is_used).map(|volume| {
+        format!(
+            "the volume has been used, but the cluster has no version of {name}; restore it with `cairn save {name} \
+             DIRECTORY`, or start empty with `kubectl annotate pv {} {USED_ANNOTATION}-`",
+            volume.metadata.name
+        )
+    }))
+}
+
+/// Annotates the PersistentVolume that is about to be published to `pod`.
+pub(super) async fn record(api: &Api, pod: &Pod) -> anyhow::Result<()> {
+    let name = target::volume_name(&pod.target).unwrap_or_default().to_string_lossy();
+    let Some(volume) = api.get::<Volume>("", &name).await? else {
+        anyhow::bail!("the PersistentVolume {name} does not exist");
+    };
+    let patch = json!({ "metadata": { "annotations": { USED_ANNOTATION: "true" } } });
+    let is_recorded = is_used(&volume) || api.patch(&volume, patch).await?;
+    anyhow::ensure!(is_recorded, "the PersistentVolume {name} has just changed; wait for the next attempt");
+    Ok(())
+}
