@@ -16,7 +16,7 @@ part() {
 manifests="Cargo. .cargo/ $(echo {store,client,client/*,node}/Cargo.toml)"
 simulated='store/ node/ sim/ client/agent client/protocol client/requests'
 storage='store/src/disk node/src/env node/src/raft node/src/storage node/src/transfer node/src/service/save'
-host='client/guard client/host client/mount'
+host='store/src/proc client/guard client/host client/mount'
 capture="client/agent client/cut client/files $host"
 packaged='deploy/package deploy/systemd deploy/config tests/debian.sh'
 external=tests/tests/external

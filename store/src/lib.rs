@@ -9,9 +9,10 @@
 //!   pure function from a view to a plan;
 //! - [`record`]: the envelope of every durable record;
 //! - [`crash`]: crash points, where tests can end the process in builds that enable them;
-//! - [`disk`]: a node's data directory, on a replaceable file system.
+//! - [`disk`]: a node's data directory, on a replaceable file system;
+//! - [`proc`]: the kernel's `/proc`, for all crates.
 //!
-//! The rules R1 to R22 are defined in `ARCHITECTURE.md`.
+//! The rules R1 to R24 are defined in `ARCHITECTURE.md`.
 //!
 //! `meta` and `plan` import only the basic types, iterate only over ordered maps, and take time, liveness and
 //! randomness as arguments. As a result, every node that applies the same log reaches the same state, and any
@@ -32,6 +33,7 @@ pub mod name;
 pub mod node;
 pub mod patch;
 pub mod plan;
+pub mod proc;
 pub mod record;
 pub mod segment;
 pub mod steering;

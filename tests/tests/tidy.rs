@@ -414,6 +414,15 @@ fn meta_and_plan_are_pure() {
 }
 
 #[test]
+fn only_one_module_names_paths_in_proc() {
+    for path in layered().flat_map(|src| sources(&root().join(src))) {
+        let text = code(&path).join("\n");
+        let is_named = !is_test(&path) && text.split("\nmod tests {").next().unwrap().contains("\"/proc");
+        assert!(!is_named || short(&path).starts_with("store/src/proc"), "{}: use cairn_store::proc", short(&path));
+    }
+}
+
+#[test]
 fn nothing_is_unsafe_or_unfinished() {
     for (name, _) in EDGES {
         for path in sources(&folder(name)) {

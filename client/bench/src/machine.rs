@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::thread::available_parallelism;
 
+use cairn_store::proc;
 use serde::Serialize;
 
 /// The machine as the kernel reports it. Unavailable values are `null`.
@@ -38,7 +39,8 @@ const FIELDS: usize = 8;
 
 impl Ticks {
     fn sample() -> Option<Self> {
-        let line = line_of("/proc/stat", "cpu ")?;
+        let text = proc::read("stat").ok()?;
+        let line = text.lines().next()?.strip_prefix("cpu ")?;
         let fields: Option<Vec<u64>> = line.split_whitespace().take(FIELDS).map(|field| field.parse().ok()).collect();
         let fields = fields?;
         Some(Self { all: fields.iter().sum(), stolen: *fields.get(STOLEN_FIELD)? })
@@ -54,14 +56,12 @@ impl Ticks {
 impl MachineInfo {
     /// Describes the machine before the benchmark. `dir` is on the file system under test.
     pub(super) fn sample(dir: &Path) -> Self {
-        let cpu = line_of("/proc/cpuinfo", "model name").map(|line| line.trim_start_matches(':').trim().to_owned());
-        let memory = line_of("/proc/meminfo", "MemTotal:");
-        let kib = memory.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
+        let cpu = proc::read("cpuinfo").ok().and_then(|text| Some(proc::field(&text, "model name")?.to_owned()));
         Self {
             cpu,
             cores: available_parallelism().ok().map(Into::into),
-            memory_bytes: kib.map(|kib| kib << 10),
-            kernel: fs::read_to_string("/proc/sys/kernel/osrelease").ok().map(|text| text.trim().to_owned()),
+            memory_bytes: proc::read("meminfo").ok().and_then(|text| proc::bytes_field(&text, "MemTotal")),
+            kernel: proc::read("sys/kernel/osrelease").ok(),
             file_system: file_system(dir),
             load_average_before: load_average(),
             load_average_after: None,
@@ -95,20 +95,13 @@ impl MachineInfo {
     }
 }
 
-fn line_of(file: &str, key: &str) -> Option<String> {
-    let text = fs::read_to_string(file).ok()?;
-    text.lines().find_map(|line| line.strip_prefix(key)).map(|rest| rest.trim().to_owned())
-}
-
 fn load_average() -> Option<f64> {
-    fs::read_to_string("/proc/loadavg").ok()?.split_whitespace().next()?.parse().ok()
+    proc::read("loadavg").ok()?.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns the type of the file system that `dir` is on.
 fn file_system(dir: &Path) -> Option<String> {
     let device = fs::metadata(dir).ok()?.dev();
-    let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let mount = mounts.lines().find(|line| line.split_whitespace().nth(2) == Some(&device))?;
-    mount.split_once(" - ")?.1.split_whitespace().next().map(str::to_owned)
+    let device = (rustix::fs::major(device), rustix::fs::minor(device));
+    Some(proc::mounts().ok()?.into_iter().find(|mount| mount.device == device)?.kind)
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client_terminal::programs::find_cairnd;
 use cairn_client_terminal::report::Report;
+use cairn_store::proc::OWN_PROGRAM;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// Time a process gets to exit after SIGTERM. It exceeds the ten seconds that `cairnd dev` gives its nodes.
@@ -36,7 +37,7 @@ pub(super) struct Running {
 
 /// Returns a command for a peer that dies with this process, even after SIGKILL.
 pub(super) fn tied(program: &Path) -> Command {
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(OWN_PROGRAM);
     command.arg0("cairn").args(["ward", "--parent", &std::process::id().to_string(), "--"]).arg(program);
     command
 }

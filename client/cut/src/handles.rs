@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
 use cairn_client_files::writers::{self, Writers};
+use cairn_store::proc::{Process, SharedMap};
 use rustix::fs::{AtFlags, CWD, FileType, OFlags, Stat, StatxFlags, makedev, statx};
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -76,23 +76,23 @@ impl Handles {
     pub fn of(processes: &[Pid]) -> Self {
         let mut handles = Self { at: stamp::now(), ..Self::default() };
         for pid in processes {
-            let folder = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
-            let examined = handles.add_descriptors(&folder).and_then(|()| handles.add_maps(&folder));
+            let process = Process::of(pid.as_raw_nonzero());
+            let examined = handles.add_descriptors(&process).and_then(|()| handles.add_maps(&process));
             // With `hidepid`, a hidden process has no folder either.
             handles.is_partial |= examined.is_err() && rustix::process::test_kill_process(*pid) != Err(Errno::SRCH);
         }
         handles
     }
 
-    /// Returns the files that the process with this folder in /proc has open for writing, as far as they are visible.
-    pub(super) fn written_by(folder: &Path) -> impl Iterator<Item = Inode> + use<> {
+    /// Returns the files that a process has open for writing, as far as they are visible.
+    pub(super) fn written_by(process: &Process) -> impl Iterator<Item = Inode> + use<> {
         let mut handles = Self::default();
-        let _ = handles.add_descriptors(folder);
+        let _ = handles.add_descriptors(process);
         handles.written.into_keys()
     }
 
-    fn add_descriptors(&mut self, folder: &Path) -> io::Result<()> {
-        for entry in fs::read_dir(folder.join("fd"))? {
+    fn add_descriptors(&mut self, process: &Process) -> io::Result<()> {
+        for entry in fs::read_dir(process.path("fd"))? {
             let entry = entry?;
             if !entry.metadata().is_ok_and(|link| link.mode() & WRITABLE != 0) {
                 continue;
@@ -106,9 +106,9 @@ impl Handles {
                 Ok(file) => file,
             };
             if FileType::from_raw_mode(file.stx_mode.into()) == FileType::RegularFile {
-                let info = fs::read_to_string(folder.join("fdinfo").join(entry.file_name())).unwrap_or_default();
+                let flags = process.descriptor_flags(&entry.file_name());
                 let new = Descriptor {
-                    appends: appends(&info),
+                    appends: flags.is_some_and(|flags| flags.contains(OFlags::APPEND)),
                     is_output: entry.file_name() == "1" || entry.file_name() == "2",
                 };
                 let known = self
@@ -121,13 +121,14 @@ impl Handles {
         Ok(())
     }
 
-    fn add_maps(&mut self, folder: &Path) -> io::Result<()> {
-        let maps = fs::read(folder.join("maps"))?;
-        let maps = String::from_utf8_lossy(&maps);
-        for (inode, is_writable, path) in maps.lines().filter_map(shared_map).collect::<HashSet<_>>() {
+    fn add_maps(&mut self, process: &Process) -> io::Result<()> {
+        for SharedMap { inode, is_writable, path } in process.shared_maps()? {
+            // A deleted name may belong to a file with other names, or to shared memory whose number a file has by chance.
+            // Such a map counts as read-only, so it matters only beside a descriptor.
+            let is_writable = is_writable && path.is_some();
             // On overlayfs, older kernels show the inode number of the upper layer.
             let find =
-                |path| statx(CWD, folder.join("root").join(path), AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok();
+                |path| statx(CWD, process.path("root").join(path), AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok();
             for inode in
                 path.filter(|_| is_writable).and_then(find).map(|file| file.stx_ino).into_iter().chain([inode])
             {
@@ -177,37 +178,17 @@ impl Handles {
     }
 }
 
-/// Returns whether the text of `/proc/PID/fdinfo/N` shows `O_APPEND`.
-fn appends(info: &str) -> bool {
-    let flags = info.lines().find_map(|line| u32::from_str_radix(line.strip_prefix("flags:")?.trim(), 8).ok());
-    flags.is_some_and(|flags| OFlags::from_bits_retain(flags).contains(OFlags::APPEND))
-}
-
-/// Parses a line of `/proc/PID/maps`. If it is a shared map, returns the inode number, whether the map is writable, and
-/// the path below the process's root.
-///
-/// A deleted name may belong to a file with other names, or to shared memory whose number a file has by chance. Such a map
-/// counts as read-only, so it matters only beside a descriptor.
-fn shared_map(line: &str) -> Option<(u64, bool, Option<&str>)> {
-    let mut fields = line.split(' ');
-    let rights = fields.nth(1).filter(|rights| rights.ends_with('s'))?;
-    let path = line.split_once('/').map(|(_, path)| path).filter(|path| !path.ends_with(" (deleted)"));
-    Some((fields.nth(2)?.parse().ok()?, rights.contains('w') && path.is_some(), path))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_shared_maps_count_and_deleted_ones_as_read_only() {
-        for (rights, path, expected) in [
-            ("rw-s", "/srv/a file", Some((42, true, Some("srv/a file")))),
-            ("r--s", "/srv/db", Some((42, false, Some("srv/db")))),
-            ("rw-s", "/dev/zero (deleted)", Some((42, false, None))),
-            ("rw-p", "/srv/db", None),
-        ] {
-            assert_eq!(shared_map(&format!("7f00-7f10 {rights} 00000000 fe:00 42     {path}")), expected);
-        }
+    fn map_of_a_deleted_name_counts_as_read_only() {
+        let (file, name) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        let _map = cairn_client_files::shared_map::SharedMap::new(&file).unwrap();
+        let is_writable = || Handles::of(&[rustix::process::getpid()]).mapped[&file.metadata().unwrap().ino()];
+        assert!(is_writable());
+        name.close().unwrap();
+        assert!(!is_writable());
     }
 }

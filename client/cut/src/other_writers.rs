@@ -10,16 +10,13 @@ use std::{fs, io, thread};
 
 use cairn_client_agent::machine::OtherWriter;
 use cairn_client_files::tree::shown;
+use cairn_store::proc::Process;
 use rustix::fs::{AtFlags, CWD, StatxFlags, fstat, makedev, statx};
 
 use super::handles::{Handles, WritingProcess};
 use super::source::Source;
 use super::stamp::{self, FileStamp, Inode};
 use super::survey::Survey;
-
-/// The position of the start time in `/proc/PID/stat`, after the name, and its unit.
-const START_FIELD: usize = 19;
-const TICK_MILLIS: u64 = 10;
 
 type Files<'a> = BTreeMap<&'a [u8], (FileStamp, WritingProcess)>;
 
@@ -53,9 +50,9 @@ pub fn find_writer(
         let description = format!("another process still writes {}", changed?.display());
         return Some(OtherWriter { description, is_idle: false, may_be_program: launched.is_some() });
     };
-    let started = process.as_deref().and_then(start_of);
+    let started = process.as_ref().and_then(start_of);
     let may_be_program = launched.is_some_and(|launched| started.is_none_or(|started| launched <= started));
-    let process = process.as_deref().map_or_else(|| "another process".into(), describe);
+    let process = process.as_ref().map_or_else(|| "another process".into(), Process::to_string);
     let description = format!("{process} still has {} open for writing", path_of(path).display());
     Some(OtherWriter { description, is_idle: changed.is_none() && hashes == first.hash_open(source), may_be_program })
 }
@@ -71,39 +68,37 @@ fn own_logs() -> Vec<Inode> {
     let outputs = [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten();
     let mut logs: Vec<Inode> = outputs.map(|output| stamp::inode(&output)).collect();
     let pipes: Vec<PathBuf> = logs.iter().map(|(_, number)| format!("pipe:[{number}]").into()).collect();
-    let readers =
-        processes().filter(|process| fs::read_link(process.join("fd/0")).is_ok_and(|input| pipes.contains(&input)));
+    let readers = Process::all()
+        .filter(|process| fs::read_link(process.path("fd/0")).is_ok_and(|input| pipes.contains(&input)));
     logs.extend(readers.flat_map(|reader| Handles::written_by(&reader)));
     logs
 }
 
 /// Returns a file that is open for writing, with the youngest process that has one open, if that is visible.
-fn find_holder<'a>(files: &Files<'a>) -> Option<(Option<PathBuf>, &'a [u8])> {
+fn find_holder<'a>(files: &Files<'a>) -> Option<(Option<Process>, &'a [u8])> {
     let unproven = files.iter().filter(|(_, (_, writer))| *writer != WritingProcess::None);
     let unproven: BTreeMap<Inode, &[u8]> = unproven.map(|(path, (stamp, _))| (stamp.inode, *path)).collect();
     if unproven.is_empty() {
         return None;
     }
-    let visible = processes().filter_map(|process| {
+    let visible = Process::all().filter_map(|process| {
         let path = Handles::written_by(&process).find_map(|inode| unproven.get(&inode))?;
         Some((Some(process), *path))
     });
     let hidden = || files.iter().find(|(_, (_, writer))| *writer == WritingProcess::Other);
-    visible.max_by_key(|(process, _)| process.as_deref().and_then(start_of)).or_else(|| Some((None, *hidden()?.0)))
+    visible.max_by_key(|(process, _)| process.as_ref().and_then(start_of)).or_else(|| Some((None, *hidden()?.0)))
 }
 
 /// Returns the time since boot by which a process had started.
-fn start_of(process: &Path) -> Option<Duration> {
-    let stat = fs::read_to_string(process.join("stat")).ok()?;
-    let ticks: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(START_FIELD)?.parse().ok()?;
-    Some(Duration::from_millis((ticks + 1) * TICK_MILLIS))
+fn start_of(process: &Process) -> Option<Duration> {
+    Some(process.stat()?.started_by)
 }
 
 /// The processes that had files open for writing on a mount. After the unmount, the files below do not show them.
 #[derive(Clone, Debug, Default)]
 pub struct MountWriters {
     device: u64,
-    processes: Vec<PathBuf>,
+    processes: Vec<Process>,
 }
 
 impl MountWriters {
@@ -116,31 +111,18 @@ impl MountWriters {
         // Another process may have removed the mount.
         let device = device_of(path).filter(|device| Some(*device) != path.parent().and_then(device_of));
         let Some(device) = device else { return Self::default() };
-        Self { device, processes: processes().filter(|process| writes_to(process, device)).collect() }
+        Self { device, processes: Process::all().filter(|process| writes_to(process, device)).collect() }
     }
 
     /// Returns a process that still has its file open. The mount was at `path`.
     pub fn find(&self, path: &Path) -> Option<OtherWriter> {
-        let process = describe(self.processes.iter().find(|process| writes_to(process, self.device))?);
+        let process = self.processes.iter().find(|process| writes_to(process, self.device))?;
         let description = format!("{process} still has a file in {} open for writing", path.display());
         // Its descriptor is dead, so a new run is safe beside it.
         Some(OtherWriter { description, is_idle: true, may_be_program: false })
     }
 }
 
-fn writes_to(process: &Path, device: u64) -> bool {
+fn writes_to(process: &Process, device: u64) -> bool {
     Handles::written_by(process).any(|(its_device, _)| its_device == device)
-}
-
-/// Returns the folders of all visible processes.
-fn processes() -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries
-        .filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit))
-        .map(|entry| entry.path())
-}
-
-fn describe(process: &Path) -> String {
-    let name = fs::read_to_string(process.join("comm")).unwrap_or_default();
-    format!("process {} ({})", process.file_name().unwrap_or_default().display(), name.trim_end().escape_debug())
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -13,6 +12,7 @@ use cairn_client_files::folder_of;
 use cairn_client_files::shared_map::SharedMap;
 use cairn_client_files::writers::{self, Writers};
 use cairn_store::disk::FsType;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{Mode, OFlags, Stat, StatVfsMountFlags, fstat, fstatvfs, open};
 
 use super::stamp::{self, FileStamp};
@@ -42,7 +42,7 @@ impl Times {
         remembered(stat.st_dev, || {
             // A file with a name would change the state.
             let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-            let probed = fs::read_link(link_to(file))
+            let probed = fs::read_link(descriptor_path(file))
                 .and_then(|path| probe(open(folder_of(&path), flags, Mode::RUSR | Mode::WUSR)?.into()));
             probed.unwrap_or_else(|_| by_type(file))
         })
@@ -78,7 +78,7 @@ fn remembered(device: u64, find: impl FnOnce() -> Times) -> Times {
 
 /// Tries each way to change this new file.
 fn probe(file: File) -> io::Result<Times> {
-    let reader = File::open(link_to(&file))?;
+    let reader = File::open(descriptor_path(&file))?;
     let is_shown = |change: &dyn Fn() -> io::Result<()>| {
         let begun = stamp::now();
         file.set_modified(SystemTime::now() - PROBE_AGE)?;
@@ -113,8 +113,4 @@ fn by_type(file: &File) -> Times {
         _ if fstatvfs(file).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY)) => Times::AfterSync,
         _ => Times::Unreliable,
     }
-}
-
-fn link_to(file: &File) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
 }

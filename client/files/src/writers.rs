@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::c_int;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use cairn_store::disk::FsType;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{Mode, OFlags, fstat, open};
 
 use crate::fcntl::{F_SETSIG, control};
@@ -78,7 +79,7 @@ fn is_refusal_proof(file: BorrowedFd<'_>) -> bool {
 
 /// Returns whether a lease is refused for a new file without a name, in the directory of `file`.
 fn refuses_private_file(file: BorrowedFd<'_>) -> io::Result<bool> {
-    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let path = fs::read_link(descriptor_path(&file))?;
     let private = open(folder_of(&path), OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?;
     Ok(take_lease(private.as_fd(), libc::F_WRLCK).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock))
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_client_agent::host::{GuardMessage, GuardedCommand};
 use cairn_client_agent::machine::Ended;
 use cairn_client_protocol::lease::Term;
+use cairn_store::proc::OWN_PROGRAM;
 use rustix::process::Pid;
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -58,7 +59,7 @@ impl GuardedChild {
         terms: watch::Receiver<Term>,
         pauser: CurrentPauser,
     ) -> io::Result<Self> {
-        let mut guard = Command::new("/proc/self/exe");
+        let mut guard = Command::new(OWN_PROGRAM);
         guard
             .arg0("cairn")
             .args(["guard", "--lock"])

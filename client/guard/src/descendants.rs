@@ -8,13 +8,11 @@
 //! it is killed, and are found in the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::DirEntryExt;
-use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
+use cairn_store::proc::Process;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, test_kill_process, wait,
@@ -83,8 +81,8 @@ pub(crate) fn descendants(root: Pid) -> Vec<Pid> {
 /// stopped.
 pub(crate) fn children(parents: &[Pid]) -> Vec<Pid> {
     let parents = parents.iter().map(|parent| parent.as_raw_nonzero().get());
-    let children: BTreeSet<i32> = if Path::new("/proc/thread-self/children").exists() {
-        parents.flat_map(listed_children).collect()
+    let children: BTreeSet<i32> = if Process::lists_children() {
+        parents.flat_map(|parent| Process::of(parent).children()).collect()
     } else {
         let mut all = children_by_parent();
         parents.flat_map(|parent| all.remove(&parent).unwrap_or_default()).collect()
@@ -102,13 +100,12 @@ fn children_by_parent() -> BTreeMap<i32, Vec<i32>> {
     let mut known = OUTSIDE.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut outside, mut inodes) = (BTreeMap::new(), BTreeMap::new());
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
-        if known.get(&pid) == Some(&entry.ino()) {
-            outside.insert(pid, entry.ino());
+    for (pid, inode) in Process::ids() {
+        if known.get(&pid) == Some(&inode) {
+            outside.insert(pid, inode);
         } else if let Some(parent) = parent_of(pid) {
             children.entry(parent).or_default().push(pid);
-            inodes.insert(pid, entry.ino());
+            inodes.insert(pid, inode);
         }
     }
     if !getpid().is_init() {
@@ -133,58 +130,20 @@ fn outsiders(children: &BTreeMap<i32, Vec<i32>>, known: Vec<i32>, own: i32) -> B
 
 /// Returns the parent of a process that is alive.
 fn parent_of(pid: i32) -> Option<i32> {
-    // The kernel cuts the program name after 15 bytes, even within a character.
-    parent_if_alive(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/stat")).ok()?))
-}
-
-/// Returns the children that the threads of `parent` list. Finds none on a kernel that was built without
-/// `CONFIG_PROC_CHILDREN`.
-fn listed_children(parent: i32) -> Vec<i32> {
-    let mut children = Vec::new();
-    for thread in fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten() {
-        let listed = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-        children.extend(listed.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()));
-    }
-    children
+    Some(Process::of(pid).stat().filter(|stat| stat.is_alive)?.parent)
 }
 
 /// Returns the children of `parent` whose entries in /proc cannot be read.
 fn hidden_children(parent: i32) -> Vec<i32> {
-    let mut children = listed_children(parent);
+    let mut children = Process::of(parent).children();
     let exists = |pid: i32| Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH));
-    children.retain(|pid| fs::read(format!("/proc/{pid}/stat")).is_err() && exists(*pid));
+    children.retain(|pid| Process::of(pid).stat().is_none() && exists(*pid));
     children
 }
-
-/// Parses the parent's id from the contents of `/proc/PID/stat`. Returns `None` if the process has exited. The
-/// program name, in parentheses, can contain any character.
-fn parent_if_alive(stat: &str) -> Option<i32> {
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let mut fields = rest.split(' ');
-    let state = fields.next()?;
-    let parent = fields.next()?.parse().ok()?;
-    // A zombie main thread may still have running threads. The thread count is the 20th field.
-    let threads: u64 = fields.nth(THREADS)?.parse().ok()?;
-    // A process that is being reaped has no threads, and shows the parent 0.
-    (threads > u64::from(state == "Z")).then_some(parent)
-}
-
-/// Number of fields between the parent's id and the thread count.
-const THREADS: usize = 15;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn stat_is_parsed_regardless_of_the_program_name() {
-        let rest = "7 7 0 -1 4194560 1 2 3 4 5 6 7 8 20 0";
-        assert_eq!(parent_if_alive(&format!("7 (a) Z 1) S 5 {rest} 1 0")), Some(5));
-        assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 1 0")), None);
-        assert_eq!(parent_if_alive(&format!("7 (sh) Z 5 {rest} 2 0")), Some(5), "only its main thread has exited");
-        assert_eq!(parent_if_alive(&format!("7 (sh) X 0 {rest} 0 0")), None);
-        assert_eq!(parent_if_alive(""), None);
-    }
 
     #[test]
     fn outsiders_are_neither_descendants_nor_orphans_of_the_scan() {

@@ -29,6 +29,7 @@ use cairn_client_protocol::fault::Cause;
 use cairn_client_protocol::hangup::Hangup;
 use cairn_client_protocol::lease::{Alarm, Moment};
 use cairn_client_terminal::streams;
+use cairn_store::proc::OWN_PROGRAM;
 use rustix::process::{
     Pid, Signal, WaitStatus, geteuid, getpid, getppid, kill_process, kill_process_group,
     set_parent_process_death_signal,
@@ -221,7 +222,7 @@ impl Guard {
     /// Starts the command in its own process group, so that Ctrl-C reaches only the agent.
     fn start(&mut self, args: &GuardArgs) -> io::Result<Pid> {
         let own = getpid().as_raw_nonzero().get().to_string();
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = Command::new(OWN_PROGRAM);
         command.arg0("cairn").args(["ward", "--parent", &own]);
         command
             .args(args.folder.iter().flat_map(|folder| [Path::new("--folder"), folder]))

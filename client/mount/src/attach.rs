@@ -15,13 +15,13 @@ use std::thread;
 use std::time::Duration;
 
 use cairn_client_protocol::fault::{Cause, FileFault};
+use cairn_store::proc::{Process, descriptor_path};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
 use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use super::descriptors::proc_path;
 use super::messages::{self, Connection, Request};
 use super::mountinfo::{self, Entry};
 use super::{caller, wait_until};
@@ -75,7 +75,7 @@ impl Attachment {
     }
 
     fn mount_by_service(service: Connection, below: &File) -> io::Result<(Self, OwnedFd)> {
-        let point = fs::read_link(proc_path(below))?;
+        let point = fs::read_link(descriptor_path(below))?;
         let (source, device) = service.call(&Request::Mount, Some(below.as_fd()))?;
         let attachment = Self { source };
         let has_arrived = mountinfo::at(&point).is_some_and(|(top, _)| top.source == attachment.source);
@@ -125,14 +125,20 @@ impl Attachment {
             server.uid.as_raw(),
             server.gid.as_raw(),
         );
-        mount(Some(self.source.as_str()), &proc_path(below), Some(mountinfo::TYPE), flags, Some(options.as_str()))
+        mount(
+            Some(self.source.as_str()),
+            &descriptor_path(below),
+            Some(mountinfo::TYPE),
+            flags,
+            Some(options.as_str()),
+        )
     }
 
     fn mount_with_helper(&self, below: &File, flags: MsFlags, access: &str) -> io::Result<OwnedFd> {
         let exec = if flags.contains(MsFlags::MS_NOEXEC) { "noexec" } else { "exec" };
         let options = format!("fsname={},subtype=cairn,{exec},{access}", self.source);
         let (socket, helper_socket) = UnixStream::pair()?;
-        let point = fs::read_link(proc_path(below))?;
+        let point = fs::read_link(descriptor_path(below))?;
         let complaint = run_helper(&["-o", &options], &point, OwnedFd::from(helper_socket).into())?;
         socket.set_nonblocking(true)?;
         messages::receive(socket).ok().and_then(|(_, device)| device).ok_or_else(|| io::Error::other(complaint))
@@ -216,7 +222,7 @@ pub fn abort(path: &Path) -> bool {
 fn abort_connection(entry: &Entry, root: &File) -> bool {
     let control = format!("/sys/fs/fuse/connections/{}/abort", entry.connection);
     // A forced unmount aborts first. It then fails, because `root` keeps the mount busy.
-    umount2(&proc_path(root), MntFlags::MNT_FORCE) == Err(Errno::EBUSY)
+    umount2(&descriptor_path(root), MntFlags::MNT_FORCE) == Err(Errno::EBUSY)
         || File::options().write(true).open(control).and_then(|mut file| file.write_all(b"1")).is_ok()
 }
 
@@ -230,7 +236,7 @@ fn is_dead(root: &File) -> io::Result<bool> {
 }
 
 fn detach(entry: &Entry, root: &File) -> io::Result<()> {
-    let error = match umount2(&proc_path(root), MntFlags::MNT_DETACH) {
+    let error = match umount2(&descriptor_path(root), MntFlags::MNT_DETACH) {
         Ok(()) => return Ok(()),
         Err(Errno::EPERM | Errno::EACCES) => {
             io::Error::other(run_helper(&["-u", "-z"], &entry.point, Stdio::null())?)
@@ -263,8 +269,12 @@ pub(super) fn open_device() -> io::Result<File> {
 
 /// Connects to the service, unless this process is root in the host's namespace and so does not need it.
 fn service() -> Option<Connection> {
-    let namespace = |process| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
-    if geteuid().is_root() && namespace("self") == namespace("1") { None } else { Connection::open() }
+    let namespace = |process: Process| fs::read_link(process.path("ns/mnt")).ok();
+    if geteuid().is_root() && namespace(Process::own()) == namespace(Process::of(1)) {
+        None
+    } else {
+        Connection::open()
+    }
 }
 
 /// Returns the restrictions of the file system below, which the mount must not lift.

@@ -6,8 +6,9 @@
 
 use std::cell::Cell;
 use std::sync::LazyLock;
-use std::{fs, io, thread};
+use std::{io, thread};
 
+use cairn_store::proc::{self, Process};
 use fuser::Request;
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use rustix::fs::Mode;
@@ -76,7 +77,7 @@ impl Caller {
 
     /// Lets the set-group-id bit survive if `gid` is a supplementary group of the caller. Requests omit those.
     pub(super) fn keeping_set_id_in(self, gid: u32) -> Self {
-        let is_member = || values(&status(self.thread), "Groups:").any(|group| group.parse() == Ok(gid));
+        let is_member = || values(&status(self.thread), "Groups").any(|group| group.parse() == Ok(gid));
         self.keeping_set_id(self.identity.keeps_set_id || is_member())
     }
 
@@ -139,16 +140,16 @@ pub(super) fn is_being_killed(thread: u32) -> bool {
 }
 
 fn has_pending_kill(status: &str) -> bool {
-    let mut masks = values(status, "SigPnd:").chain(values(status, "ShdPnd:"));
+    let mut masks = values(status, "SigPnd").chain(values(status, "ShdPnd"));
     masks.any(|mask| u128::from_str_radix(mask, 16).is_ok_and(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0))
 }
 
 fn status(thread: u32) -> String {
-    String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/status")).unwrap_or_default()).into_owned()
+    Process::of(thread).read("status").unwrap_or_default()
 }
 
 fn values<'a>(status: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
-    status.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default().split_whitespace()
+    proc::field(status, key).unwrap_or_default().split_whitespace()
 }
 
 #[cfg(test)]
@@ -166,6 +167,6 @@ mod tests {
     #[test]
     fn the_umask_of_a_serving_thread_does_not_reach_the_process() {
         thread::spawn(|| set_umask(0o751)).join().unwrap().ok();
-        assert_ne!(values(&status(std::process::id()), "Umask:").next().unwrap(), "0751");
+        assert_ne!(values(&status(std::process::id()), "Umask").next().unwrap(), "0751");
     }
 }

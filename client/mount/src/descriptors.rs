@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::os::fd::{AsFd, AsRawFd};
-use std::path::PathBuf;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Result;
 
@@ -130,11 +130,6 @@ impl Descriptors {
     }
 }
 
-/// Returns a path that leads to exactly this inode, even if it is deleted, covered by a mount, or a symbolic link.
-pub(super) fn proc_path(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
-}
-
 /// Opens an entry for [`Access::Path`]. This neither follows a link nor opens a FIFO or a device.
 pub(super) fn open_entry(dir: impl AsFd, name: &OsStr) -> Result<File> {
     rustix::fs::openat(dir, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map(File::from)
@@ -142,6 +137,6 @@ pub(super) fn open_entry(dir: impl AsFd, name: &OsStr) -> Result<File> {
 
 /// Opens the inode of `file` with other flags.
 pub(super) fn reopen(file: &File, flags: OFlags) -> Result<File> {
-    rustix::io::retry_on_intr(|| rustix::fs::open(proc_path(file), flags | OFlags::CLOEXEC, Mode::empty()))
+    rustix::io::retry_on_intr(|| rustix::fs::open(descriptor_path(file), flags | OFlags::CLOEXEC, Mode::empty()))
         .map(File::from)
 }

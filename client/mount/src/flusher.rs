@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use cairn_store::proc::OWN_PROGRAM;
 use tokio::process::Command;
 
 /// Longest wait for the helper.
@@ -46,7 +47,7 @@ fn start() -> io::Result<UnixStream> {
     own.set_write_timeout(Some(FLUSH_TIMEOUT))?;
     let theirs = OwnedFd::from(theirs);
     // The runtime reaps the process.
-    Command::new("/proc/self/exe")
+    Command::new(OWN_PROGRAM)
         .arg0("cairn")
         .arg("flush")
         .stdin(theirs.try_clone()?)

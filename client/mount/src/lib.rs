@@ -2,7 +2,7 @@
 //! operation to the plain files below, and reports each change to the [`Tracker`].
 //!
 //! Writes reach the files below before they return, so those files are always as `kill -9` would leave them. Only
-//! stores into memory maps stay in the kernel, until [`flush`]. The kernel also checks permissions, handles locks,
+//! stores into memory maps stay in the kernel, until a flush. The kernel also checks permissions, handles locks,
 //! and caches data, attributes and names. The tracker finds the changes that other processes make below the mount.
 //!
 //! Without the kernel's writeback cache, a full disk fails the write itself, and a killed agent loses no write.
@@ -60,6 +60,7 @@ use std::{io, thread};
 
 use cairn_client_cut::{Inode, Tracker, Watch};
 use cairn_client_protocol::fault::FileFault;
+use cairn_store::proc;
 use fuser::{Config, INodeNo, Notifier, Session, SessionACL};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::fs::{CWD, OFlags};
@@ -149,7 +150,7 @@ impl Mount {
     /// Starts the thread that detects two events for which the kernel sends no request: a lazy unmount, and SIGKILL
     /// for a thread that has already been interrupted by another signal. It also keeps `below` from overflowing.
     fn watch(&self, below: Option<Arc<Watch>>) -> io::Result<()> {
-        let table = File::open(mountinfo::PATH)?;
+        let table = File::open(proc::MOUNT_TABLE)?;
         let attachment = self.attachment.clone();
         let gate = self.gate.clone();
         let fsyncs = self.fsyncs.clone();

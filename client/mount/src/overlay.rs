@@ -12,9 +12,10 @@ use std::path::Path;
 
 use cairn_client_files::tree::{Found, Selection, open_root, walk_selected};
 use cairn_store::disk::FsType;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::OFlags;
 
-use super::descriptors::{proc_path, reopen};
+use super::descriptors::reopen;
 
 /// Copies up the files with several names in the directory `path`, if that is on overlayfs.
 pub fn copy_up_links(path: &Path, selection: &Selection) -> io::Result<()> {
@@ -37,7 +38,7 @@ fn copy_up_if_linked(file: &File) -> io::Result<()> {
     if metadata.nlink() == 1 || reopen(file, OFlags::WRONLY | OFlags::NONBLOCK).is_ok() {
         return Ok(());
     }
-    match fs::set_permissions(proc_path(file), metadata.permissions()) {
+    match fs::set_permissions(descriptor_path(file), metadata.permissions()) {
         // The mount cannot change this file either.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         copied => copied,

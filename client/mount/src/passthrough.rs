@@ -10,6 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use cairn_client_cut::{Change, Changing, Inode, Tracker};
 use cairn_store::disk::FsType;
+use cairn_store::proc::descriptor_path;
 use fuser::TimeOrNow;
 use rustix::fs::{
     self, AtFlags, CWD, FallocateFlags, FileType, Gid, Mode, OFlags, RenameFlags, Timespec, Timestamps, Uid,
@@ -18,7 +19,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::caller::{self, Caller};
-use super::descriptors::{Access, proc_path};
+use super::descriptors::Access;
 use super::inodes::{Inodes, inode_of};
 use super::nodes::{Id, Name, ROOT};
 
@@ -143,7 +144,7 @@ impl Passthrough {
         let changing = self.begin(caller, &[name])?;
         changing.record(Change::Attributes(self.locate(&changing, id)?));
         // This follows only the link in /proc, even if `file` is a symbolic link itself.
-        fs::linkat(CWD, proc_path(&file), dir, name.name, AtFlags::SYMLINK_FOLLOW)?;
+        fs::linkat(CWD, descriptor_path(&file), dir, name.name, AtFlags::SYMLINK_FOLLOW)?;
         self.inodes.look_up(name)
     }
 
@@ -227,13 +228,15 @@ impl Passthrough {
         }
         if let Some(mode) = new.mode {
             caller.keeping_set_id(true).assume()?;
-            fs::chmod(proc_path(&file), Mode::from_raw_mode(mode))?;
+            fs::chmod(descriptor_path(&file), Mode::from_raw_mode(mode))?;
         }
         // A truncation has set the time already, which only the owner may do separately.
         let mtime = new.mtime.filter(|time| new.size.is_none() || *time != TimeOrNow::Now);
         if new.atime.is_some() || mtime.is_some() {
             let times = Timestamps { last_access: timespec(new.atime), last_modification: timespec(mtime) };
-            self.modify(&changing, &file, || Ok(fs::utimensat(CWD, proc_path(&file), &times, AtFlags::empty())?))?;
+            self.modify(&changing, &file, || {
+                Ok(fs::utimensat(CWD, descriptor_path(&file), &times, AtFlags::empty())?)
+            })?;
         }
         file.metadata()
     }
@@ -251,13 +254,13 @@ impl Passthrough {
         let file = self.inodes.file_as_opened(id)?;
         let caller = if name == ACCESS_ACL { caller.keeping_set_id_in(file.metadata()?.gid()) } else { caller };
         let _changing = self.begin_attributes(caller, id)?;
-        Ok(fs::setxattr(proc_path(&file), name, value, XattrFlags::from_bits_retain(flags))?)
+        Ok(fs::setxattr(descriptor_path(&file), name, value, XattrFlags::from_bits_retain(flags))?)
     }
 
     pub(super) fn remove_xattr(&self, caller: Caller, id: Id, name: &OsStr) -> Result<()> {
         let file = self.inodes.file(id, Access::Path)?;
         let _changing = self.begin_attributes(caller, id)?;
-        Ok(fs::removexattr(proc_path(&file), name)?)
+        Ok(fs::removexattr(descriptor_path(&file), name)?)
     }
 }
 

@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{getxattr, getxattr_query, listxattr, listxattr_query};
 use rustix::io::Errno;
 
-use super::descriptors::proc_path;
 use super::passthrough::ACCESS_ACL;
 
 /// Reads `size` bytes, or up to the end of the file. The kernel takes a short reply for the end.
@@ -26,7 +26,7 @@ pub(super) fn bytes(file: &File, offset: u64, size: u32) -> io::Result<Vec<u8>> 
 
 /// Reads an extended attribute and returns its length. An empty buffer requests only the length.
 pub(super) fn xattr(file: &File, name: &OsStr, buffer: &mut [u8]) -> io::Result<usize> {
-    let path = proc_path(file);
+    let path = descriptor_path(file);
     let length = if buffer.is_empty() { getxattr_query(path, name) } else { getxattr(path, name, buffer) };
     match length {
         // Over a file system without ACLs, this error would fail the kernel's permission checks.
@@ -37,7 +37,7 @@ pub(super) fn xattr(file: &File, name: &OsStr, buffer: &mut [u8]) -> io::Result<
 
 /// Reads the list of extended attributes and returns its length. An empty buffer requests only the length.
 pub(super) fn xattr_names(file: &File, buffer: &mut [u8]) -> io::Result<usize> {
-    let path = proc_path(file);
+    let path = descriptor_path(file);
     Ok(if buffer.is_empty() { listxattr_query(path)? } else { listxattr(path, buffer)? })
 }
 

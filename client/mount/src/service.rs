@@ -10,13 +10,14 @@ use std::os::unix::fs::MetadataExt;
 use std::process::ExitCode;
 
 use cairn_client_protocol::fault::Cause;
+use cairn_store::proc::descriptor_path;
 use nix::mount::MsFlags;
 use rustix::fs::{CWD, StatVfsMountFlags, fstatvfs};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::Uid;
 
 use super::attach::{Attachment, Server, open_device, restrictions};
-use super::descriptors::{open_entry, proc_path};
+use super::descriptors::open_entry;
 use super::inodes::inode_of;
 use super::messages::{self, Reply, Request};
 
@@ -62,7 +63,7 @@ fn mount(directory: &File, server: Server) -> io::Result<(Attachment, OwnedFd)> 
 
 /// Opens the caller's directory in this namespace, if the caller could replace its contents in any case.
 fn find_on_host(directory: &File, caller: Uid) -> io::Result<File> {
-    let path = fs::read_link(proc_path(directory))?;
+    let path = fs::read_link(descriptor_path(directory))?;
     let elsewhere = || io::Error::other("the directory has another path on the host");
     let below = open_entry(CWD, path.as_os_str()).map_err(|_| elsewhere())?;
     let metadata = below.metadata()?;

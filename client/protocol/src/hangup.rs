@@ -1,7 +1,8 @@
 //! Handling of SIGHUP, which a process receives when its terminal is closed.
 
-use std::{fs, io};
+use std::io;
 
+use cairn_store::proc::{self, Process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A listener for SIGHUP. It never fires if the process was started with the signal ignored, as under `nohup`.
@@ -28,7 +29,7 @@ impl Hangup {
 
 fn is_ignored() -> bool {
     // In the kernel's mask, signal N is bit N - 1.
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    let status = Process::own().read("status").unwrap_or_default();
+    let ignored = proc::field(&status, "SigIgn");
+    ignored.and_then(|mask| u64::from_str_radix(mask, 16).ok()).is_some_and(|mask| mask & 1 == 1)
 }

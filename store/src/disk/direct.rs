@@ -8,7 +8,6 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,6 +16,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags, copy_file_range, fadvise, fallo
 use super::aligned::{ALIGN_BYTES, AlignedBuffer};
 use super::fs_type::FsType;
 use super::holes::{Allocation, Run};
+use crate::proc::descriptor_path;
 
 /// Minimum size for direct IO, in bytes. Smaller files use the page cache: their fsync is cheap and they are soon
 /// read again.
@@ -213,8 +213,7 @@ impl Direct {
     /// Opens a second descriptor with `O_DIRECT`. Returns `None` if the file system does not support that.
     fn open(file: &File) -> Option<Self> {
         let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
-        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let file = OpenOptions::new().write(true).custom_flags(flags).open(path).ok()?;
+        let file = OpenOptions::new().write(true).custom_flags(flags).open(descriptor_path(file)).ok()?;
         Some(Self::over(file))
     }
 

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufReader, ErrorKind, IoSlice, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -13,6 +12,7 @@ use super::direct::SequentialFile;
 use super::system::{Appender, FileSystem, Names, NewFile};
 use super::{Allocation, Holes, ReadAt, Space, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
+use crate::proc::descriptor_path;
 
 /// Mode of a copy. Copies are immutable, and an application may get a hard link to one.
 const READ_ONLY: u32 = 0o444;
@@ -270,10 +270,6 @@ fn check_room(file: &File, bytes: u64) -> io::Result<()> {
         return Err(ErrorKind::StorageFull.into());
     }
     Ok(())
-}
-
-fn descriptor_path(file: &File) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 /// Returns whether the name by which a file was opened has not been removed.

@@ -21,6 +21,7 @@ use std::process::{Command, Stdio};
 
 use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
+use cairn_store::proc::Process;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::program::tied;
@@ -40,7 +41,7 @@ const BRIDGE_ADDRESS: &str = "10.77.0.254/24";
 /// and returns.
 pub(crate) fn enter(rate: u64) -> Result<(), Report> {
     let Tools { unshare, ip, tc, .. } = Tools::find()?;
-    let here = std::fs::read_link("/proc/self/ns/net").unwrap_or_default();
+    let here = std::fs::read_link(Process::own().path("ns/net")).unwrap_or_default();
     if std::env::var_os(APART).is_some_and(|outside| outside != here.as_os_str()) {
         run(tied(&ip), "link set lo up")?;
         return run(tied(&tc), &rate_limit("lo", rate));
@@ -121,7 +122,7 @@ impl Host {
 
     /// Returns a path through which child processes can open the namespace.
     fn namespace_path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.namespace.as_raw_fd())
+        Process::of(std::process::id()).path(format!("fd/{}", self.namespace.as_raw_fd())).display().to_string()
     }
 
     /// Runs `open` on a temporary thread in this host's namespace. A socket stays in the namespace that created it.
@@ -143,7 +144,7 @@ fn new_namespace(unshare: &Path) -> io::Result<File> {
         // The echo shows that the process has entered its namespace.
         input.write_all(b"\n")?;
         output.read_exact(&mut [0])?;
-        File::open(format!("/proc/{}/ns/net", cat.id()))
+        File::open(Process::of(cat.id()).path("ns/net"))
     };
     let namespace = open();
     // `wait` closes the input, which ends `cat`.

@@ -5,12 +5,12 @@
 
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::fault::{Cause, FileFault};
 use cairn_store::disk::open_regular;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{Access, AtFlags, CWD, XattrFlags, accessat, lgetxattr, llistxattr, lsetxattr};
 use rustix::process::geteuid;
 
@@ -53,7 +53,7 @@ pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns a path to an open directory that stays valid if another user replaces the directory by a link.
 fn path_through(folder: &File) -> PathBuf {
-    format!("/proc/self/fd/{}/.", folder.as_raw_fd()).into()
+    descriptor_path(folder).join(".")
 }
 
 /// Fills the empty directory `to` with the content of `from`, which has at most `depth` levels.

@@ -4,13 +4,14 @@
 //! and it does not always report write errors. Small trees are therefore synced file by file. Large trees are synced
 //! with `syncfs`, and then file by file wherever `syncfs` could have hidden an error.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::thread;
 
 use cairn_store::disk::FsType;
+use cairn_store::proc;
 use rustix::fs::{FileType, syncfs};
 
 use crate::tree::walk::walk;
@@ -100,7 +101,7 @@ fn sync(file: &File) -> io::Result<()> {
 
 /// Returns whether `syncfs` reports write errors on this kernel and on the file system of `file`.
 fn reports_errors(file: &File) -> bool {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let release = proc::read("sys/kernel/osrelease").unwrap_or_default();
     version_of(&release).is_some_and(|version| version >= REPORTS_ERRORS_SINCE)
         && FsType::of(file).is_ok_and(|kind| !STACKED.contains(&kind))
 }

@@ -5,11 +5,11 @@
 //! soon as a fresh look at all children finds no new one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::time::Duration;
 
 use cairn_client_files::fcntl::ResumeAtDeath;
 use cairn_client_protocol::fault::Cause;
+use cairn_store::proc::Process;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpgid, getpid, kill_process};
 use tokio::time::Instant;
@@ -144,13 +144,7 @@ impl Drop for Pause {
 }
 
 fn state(pid: Pid) -> ThreadsState {
-    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
-    let states = threads.filter_map(|thread| {
-        // The state follows the program's name, which is in parentheses and can contain any byte.
-        let stat = fs::read(thread.path().join("stat")).ok()?;
-        stat.get(stat.iter().rposition(|byte| *byte == b')')? + 2).copied()
-    });
-    combine(states)
+    combine(Process::of(pid.as_raw_nonzero()).threads().filter_map(|thread| Some(thread.stat()?.state)))
 }
 
 /// Combines the state letters of a process's threads.
@@ -169,8 +163,7 @@ fn combine(threads: impl Iterator<Item = u8>) -> ThreadsState {
 }
 
 fn describe(pid: Pid) -> String {
-    let name = fs::read(format!("/proc/{}/comm", pid.as_raw_nonzero())).unwrap_or_default();
-    format!("process {} ({})", pid.as_raw_nonzero(), String::from_utf8_lossy(&name).trim_end())
+    Process::of(pid.as_raw_nonzero()).to_string()
 }
 
 #[cfg(test)]

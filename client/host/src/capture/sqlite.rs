@@ -21,7 +21,6 @@ mod locks;
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
@@ -33,6 +32,7 @@ use cairn_client_files::sqlite::{has_false_header, is_in_joint_commit};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::{Cause, Fault, FileFault};
 use cairn_store::disk::open_regular;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::fstat;
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
@@ -114,7 +114,7 @@ async fn ask(database: &Path, opened: &File, target: &Path) -> io::Result<Snapsh
 
 #[cfg(not(test))]
 fn helper() -> Command {
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(cairn_store::proc::OWN_PROGRAM);
     command.arg0("cairn").arg("database");
     command
 }
@@ -164,8 +164,7 @@ fn take(args: &DatabaseArgs) -> io::Result<SnapshotResult> {
 fn reopen(path: &Path) -> io::Result<Option<(File, PathBuf, File)>> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
     let folder = File::options().read(true).custom_flags(flags).open(path.with_file_name("."))?;
-    let path =
-        Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(path.file_name().unwrap_or_default());
+    let path = descriptor_path(&folder).join(path.file_name().unwrap_or_default());
     let database = open_regular(&path)?;
     let found = fstat(&database)?;
     let expected = fstat(io::stdin())?;

@@ -10,6 +10,7 @@ use cairn_client_protocol::fault::Cause;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{Mode, OFlags, open};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -84,11 +85,10 @@ async fn ask(control: &Path, request: ControlRequest) -> io::Result<ControlReply
 /// Returns an equivalent path that fits the 108 bytes of a socket address. It is valid while the returned directory
 /// stays open.
 pub(super) fn short(path: &Path) -> io::Result<(std::os::fd::OwnedFd, PathBuf)> {
-    use std::os::fd::AsRawFd;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let folder = open(folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let short = Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(name);
+    let short = descriptor_path(&folder).join(name);
     Ok((folder, short))
 }
 

@@ -4,6 +4,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use cairn_store::proc::{self, Process};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Greatest depth of the kubelet's cgroup in its hierarchy, and of a process's cgroup within its pod's.
@@ -107,10 +108,10 @@ impl Cgroup {
     pub(super) fn terminate(&self) {
         let processes = self.processes();
         for &pid in &processes {
-            let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
-            let field = |key| status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
-            let parent = field("PPid:").and_then(|parent| Pid::from_raw(parent.parse().ok()?));
-            if parent.is_some_and(|parent| !processes.contains(&parent)) && field("Name:") != Some(SANDBOX_PROGRAM) {
+            let status = Process::of(pid.as_raw_nonzero()).read("status").unwrap_or_default();
+            let field = |key| proc::field(&status, key);
+            let parent = field("PPid").and_then(|parent| Pid::from_raw(parent.parse().ok()?));
+            if parent.is_some_and(|parent| !processes.contains(&parent)) && field("Name") != Some(SANDBOX_PROGRAM) {
                 // The process may have exited.
                 let _ = kill_process(pid, Signal::TERM);
             }

@@ -2,21 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairn_client_guard::pauser::Guarded;
 use cairn_client_mount as mount;
+use cairn_store::proc::Process;
 use rustix::process::Pid;
 
 use super::cgroup::{Cgroup, Cgroups};
 use super::directory::{Pod, VolumeDir};
 use super::target;
 
-/// The host's root directory, as a container with `hostPID` reaches it.
-const HOST: &str = "/proc/1/root";
 /// Time after which the mount is aborted, if killed processes still wait for it.
 const MOUNT_EXIT_MAX: Duration = Duration::from_secs(2);
 /// Longest wait for killed processes to exit, and the interval between checks.
@@ -33,7 +31,8 @@ pub(crate) struct Pods {
 
 impl Pods {
     pub(crate) fn of(dir: VolumeDir) -> io::Result<Self> {
-        Ok(Self { dir, cgroups: Cgroups::find(&Path::new(HOST).join("sys/fs/cgroup"))?, known: Arc::default() })
+        // The root directory of process 1 is that of the host.
+        Ok(Self { dir, cgroups: Cgroups::find(&Process::of(1).path("root/sys/fs/cgroup"))?, known: Arc::default() })
     }
 
     /// Reads the pods' records. Falls back on the previous ones, so that a failed disk does not prevent a fence.

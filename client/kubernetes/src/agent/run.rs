@@ -11,6 +11,7 @@ use cairn_client_guard::link::GuardLink;
 use cairn_client_guard::messages::AgentMessage;
 use cairn_client_host::workload::{Launch, Workload};
 use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_store::proc::OWN_PROGRAM;
 use tokio::process::Command;
 
 use super::guard::KILLED;
@@ -33,7 +34,7 @@ pub(super) struct PodWorkload<'a> {
 
 impl PodWorkload<'_> {
     async fn start_guard(&self, launch: &Launch) -> io::Result<GuardLink> {
-        let mut guard = Command::new("/proc/self/exe");
+        let mut guard = Command::new(OWN_PROGRAM);
         guard.arg0("cairn").args(["kubernetes", "guard"]).arg(self.pods.dir.path());
         guard.args(["--endpoint", &self.endpoints.join(",")]).args(self.fences.then_some("--fence"));
         // The runtime waits until the container's output is closed, so the guard records its errors in a file.

@@ -3,12 +3,11 @@
 //! Nothing here sends a request to the file system at a target, which may hang or be served by the calling process.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use cairn_store::proc;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags, statvfs};
@@ -48,10 +47,9 @@ pub(crate) fn is_mounted(target: &Path) -> io::Result<bool> {
     unless_missing(mount_id(target).and_then(|id| Ok(id != mount_id(target.parent().unwrap_or(target))?)))
 }
 
-fn mount_id(path: &Path) -> io::Result<Option<String>> {
+fn mount_id(path: &Path) -> io::Result<Option<u64>> {
     let file = rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-    let details = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
-    Ok(details.lines().find(|line| line.starts_with("mnt_id:")).map(str::to_owned))
+    proc::mount_id(&file)
 }
 
 /// Replaces the target with a symbolic link to itself, and unmounts its subpaths. After a mere unmount, the kubelet

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
 use cairn_store::name::Name;
+use cairn_store::proc::OWN_PROGRAM;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -211,7 +212,7 @@ impl Supervisor {
     fn spawn(&self, must_leave: bool, may_create: bool) -> io::Result<(Child, UnixStream)> {
         let (own, theirs) = StdStream::pair()?;
         own.set_nonblocking(true)?;
-        let mut agent = Command::new("/proc/self/exe");
+        let mut agent = Command::new(OWN_PROGRAM);
         agent.arg0("cairn").args(["kubernetes", "volume"]).arg(self.pods.dir.path());
         agent.args(["--endpoint", &self.shared.endpoints.join(",")]);
         agent.args(self.shared.fencing.then_some("--fence")).args(must_leave.then_some("--leave"));

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use cairn_store::proc::Process;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::process::geteuid;
 
@@ -88,7 +89,7 @@ impl RuntimeDir {
     fn trusted(path: &Path, must_be_own: bool) -> Option<Self> {
         let about = fs::symlink_metadata(path).ok()?;
         let is_safe = about.is_dir() && about.mode() & 0o022 == 0;
-        let network = fs::metadata("/proc/self/ns/net").map_or(0, |namespace| namespace.ino());
+        let network = fs::metadata(Process::own().path("ns/net")).map_or(0, |namespace| namespace.ino());
         (is_safe && (!must_be_own || about.uid() == geteuid().as_raw())).then(|| Self {
             path: path.to_owned(),
             owner: about.uid(),

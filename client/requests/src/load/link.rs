@@ -10,6 +10,7 @@ use cairn_client_files::folder_of;
 use cairn_client_protocol::api::Hello;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::node::NodeName;
+use cairn_store::proc;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
@@ -62,7 +63,7 @@ fn check_storage(hello: &Hello, target: &Path) -> Result<(), Fault> {
 
 /// Returns whether the kernel lets this user hard-link the read-only files of `owner`.
 fn may_link_files_of(owner: u32) -> bool {
-    let is_protected = fs::read_to_string("/proc/sys/fs/protected_hardlinks").is_ok_and(|value| value.trim() == "1");
+    let is_protected = proc::read("sys/fs/protected_hardlinks").is_ok_and(|value| value == "1");
     let is_privileged = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::FOWNER));
     !is_protected || is_privileged || geteuid().as_raw() == owner
 }

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+use cairn_store::proc;
+
 use crate::failure::{Failure, UNAVAILABLE};
 
 /// Addresses that are reserved for documentation, so that only a default route matches them.
@@ -36,7 +38,7 @@ pub(crate) fn address_towards_any(seeds: &[String]) -> Result<IpAddr, Failure> {
 
 /// Returns this machine's address on the default route, or else in its first IPv4 network.
 pub(crate) fn main_address() -> Option<IpAddr> {
-    let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let table = proc::read("net/route").unwrap_or_default();
     let targets = ANYWHERE.into_iter().chain(table.lines().filter_map(first_host));
     let is_usable = |address: &IpAddr| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_unspecified(),

@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use cairn_store::proc::Process;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::agent::cgroup::{children, is_unified, write};
@@ -19,7 +20,7 @@ const OOM_SCORE: &str = "-999";
 
 pub(super) fn from_container() -> io::Result<()> {
     // A sandbox may forbid this.
-    let _ = write(Path::new("/proc/self/oom_score_adj"), OOM_SCORE);
+    let _ = write(&Process::own().path("oom_score_adj"), OOM_SCORE);
     enter_namespaces().and_then(|()| leave_cgroups()).map_err(|error| {
         io::Error::other(format!("cannot leave the container: {error}; run the driver privileged, with hostPID"))
     })
@@ -27,7 +28,7 @@ pub(super) fn from_container() -> io::Result<()> {
 
 fn enter_namespaces() -> io::Result<()> {
     for (name, kind) in [("cgroup", LinkNameSpaceType::ControlGroup), ("mnt", LinkNameSpaceType::Mount)] {
-        move_into_link_name_space(File::open(format!("/proc/1/ns/{name}"))?.as_fd(), Some(kind))?;
+        move_into_link_name_space(File::open(Process::of(1).path("ns").join(name))?.as_fd(), Some(kind))?;
     }
     Ok(())
 }

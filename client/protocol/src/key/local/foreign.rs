@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use cairn_store::access::PublicKey;
+use cairn_store::proc::descriptor_path;
 use rustix::fs::{Mode, OFlags};
 
 use super::{RuntimeDir, named_dir, user_dirs};
@@ -82,5 +82,5 @@ fn open_regular(link: &Path, owner: u32) -> io::Result<(File, Metadata)> {
     if !about.is_file() || about.uid() != owner {
         return Err(ErrorKind::NotFound.into());
     }
-    open(Path::new(&format!("/proc/self/fd/{}", handle.as_raw_fd())))
+    open(&descriptor_path(&handle))
 }

@@ -13,7 +13,6 @@ mod sized;
 pub(crate) mod spool;
 
 use std::io::{self, BufRead};
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -28,6 +27,7 @@ use cairn_client_terminal::progress::ProgressLine;
 use cairn_client_terminal::report::Report;
 use cairn_client_views as views;
 use cairn_store::node::NodeName;
+use cairn_store::proc::descriptor_path;
 use tokio::sync::oneshot;
 
 use crate::commands::save::args::SaveArgs;
@@ -47,7 +47,7 @@ pub(crate) async fn run(
 ) -> Result<u8, Report> {
     let start = Instant::now();
     if args.draft && output.has_channel() && args.file == Path::new("-") {
-        args.file = format!("/proc/self/fd/{}", output.passed_file()?.as_raw_fd()).into();
+        args.file = descriptor_path(&output.passed_file()?);
     }
     let source = source_of(&args.file, args.take, args.input_size)?;
     if args.file == Path::new("-") && !args.allow_empty && args.check.is_none() && is_stdin_empty().await {

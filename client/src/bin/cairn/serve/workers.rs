@@ -5,12 +5,12 @@
 //! they start inherit.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 use cairn_client_protocol::api::Error;
 use cairn_client_terminal::report::Report;
+use cairn_store::proc::Process;
 use libc::c_long;
 use rustix::thread::gettid;
 use tokio::runtime::{Builder, Runtime};
@@ -87,33 +87,31 @@ impl Workers {
     }
 
     fn blocked(&self) -> impl Iterator<Item = Blocked> {
-        let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.path());
-        threads
-            .filter(|thread| fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim_end() == self.name))
-            .filter_map(|thread| Blocked::read(&thread))
+        Process::own()
+            .threads()
+            .filter(|thread| thread.name().is_some_and(|name| name == self.name))
+            .filter_map(Blocked::read)
     }
 }
 
 /// A sample of a thread that is in a system call. Two samples are equal if it has done nothing between them.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Blocked {
-    thread: PathBuf,
+    thread: Process,
     number: c_long,
     arguments: String,
     /// The counters of its reads and writes, if the kernel has them.
     transfers: Option<String>,
-    /// Its CPU time in user mode and in the kernel.
-    ticks: Vec<String>,
+    cpu: Duration,
 }
 
 impl Blocked {
-    fn read(thread: &Path) -> Option<Self> {
-        let read = |file: &str| fs::read_to_string(thread.join(file)).ok();
-        let call = read("syscall")?;
+    fn read(thread: Process) -> Option<Self> {
+        let call = thread.read("syscall").ok()?;
         let (number, arguments) = call.split_once(' ')?;
         let number = number.parse::<c_long>().ok().filter(|number| !WAITS.contains(number))?;
-        let ticks = read("stat")?.split(' ').skip(13).take(2).map(str::to_owned).collect();
-        Some(Self { thread: thread.into(), number, arguments: arguments.into(), transfers: read("io"), ticks })
+        let cpu = thread.stat()?.cpu;
+        Some(Self { number, arguments: arguments.into(), transfers: thread.read("io").ok(), cpu, thread })
     }
 }
 

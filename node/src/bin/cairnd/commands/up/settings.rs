@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::input::address::with_port;
 use cairn_node::config::{Config, KEYS, is_loopback, read_text};
+use cairn_store::proc;
 use toml::{Table, Value};
 
 use crate::args::UpArgs;
@@ -78,7 +79,7 @@ impl Settings {
             }
         }
         if self.get("node.name").is_none() {
-            let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+            let host = proc::read("sys/kernel/hostname").unwrap_or_default();
             let unusable =
                 || Failure::new("the host name is not usable as a node's name").exit(USAGE).hint("pass --name");
             self.set("node.name", &name_of(&host).ok_or_else(unusable)?);

@@ -1,0 +1,80 @@
+//! The table of this process's mounts, in the format of proc_pid_mountinfo(5).
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::{fs, io};
+
+/// The path of the table. `poll` on it reports each change.
+pub const MOUNT_TABLE: &str = "/proc/self/mountinfo";
+
+/// One line of the table.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Mount {
+    /// An id that the kernel may reuse after an unmount.
+    pub id: u64,
+    /// The major and the minor number of its device.
+    pub device: (u32, u32),
+    /// The mount point.
+    pub point: PathBuf,
+    /// The type of the file system, such as `ext4`.
+    pub kind: String,
+    /// The device's path, or any name that the file system has chosen.
+    pub source: String,
+    /// The options of the file system, separated by commas.
+    pub options: String,
+}
+
+/// Returns all mounts, without a request to any of their file systems.
+pub fn mounts() -> io::Result<Vec<Mount>> {
+    Ok(fs::read(MOUNT_TABLE)?.split(|byte| *byte == b'\n').filter_map(parse).collect())
+}
+
+fn parse(line: &[u8]) -> Option<Mount> {
+    let text = |field| String::from_utf8_lossy(field).into_owned();
+    let mut fields = line.split(|byte| *byte == b' ');
+    let id = text(fields.next()?).parse().ok()?;
+    let (major, minor) = str::from_utf8(fields.nth(1)?).ok()?.split_once(':')?;
+    let device = (major.parse().ok()?, minor.parse().ok()?);
+    let point = unescape(fields.nth(1)?);
+    let mut rest = fields.skip_while(|field| *field != b"-").skip(1).map(text);
+    Some(Mount { id, device, point, kind: rest.next()?, source: rest.next()?, options: rest.next()? })
+}
+
+/// Decodes octal escapes, such as `\040` for a space.
+fn unescape(field: &[u8]) -> PathBuf {
+    let mut path = Vec::new();
+    let mut bytes = field.iter().copied();
+    while let Some(byte) = bytes.next() {
+        path.push(match byte {
+            b'\\' => bytes.by_ref().take(3).fold(0, |code, digit| (code << 3) | (digit & 7)),
+            plain => plain,
+        });
+    }
+    OsString::from_vec(path).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_with_escapes_raw_bytes_and_optional_fields_is_parsed() {
+        let line = b"51 32 0:45 / /a\\040b\\134040\xff rw shared:3 master:1 - fuse.cairn cairn-1f rw,user_id=7";
+        let expected = Mount {
+            id: 51,
+            device: (0, 45),
+            point: OsString::from_vec(b"/a b\\040\xff".into()).into(),
+            kind: "fuse.cairn".into(),
+            source: "cairn-1f".into(),
+            options: "rw,user_id=7".into(),
+        };
+        assert_eq!(parse(line), Some(expected));
+    }
+
+    #[test]
+    fn a_source_may_be_empty_but_not_missing() {
+        let lines = ["5 3 0:4 / /a rw - tmpfs  rw", "5 3 0:4 / /a rw - tmpfs", ""];
+        assert_eq!(lines.map(|line| parse(line.as_bytes()).is_some()), [true, false, false]);
+    }
+}
