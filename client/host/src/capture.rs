@@ -1,12 +1,14 @@
 //! Reads the state for the machine: looks at it, and takes cuts. The work runs on blocking threads.
 //!
+//! - `method`: the interface through which the host takes cuts, with or without a mount;
 //! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
 //! - `mounted`: takes the cuts of `--capture mount` and `--sync` instead; `staged`: a version that is ready to be saved;
 //! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
 
 pub(crate) mod copy;
 pub(crate) mod cutter;
-pub(crate) mod mounted;
+pub(crate) mod method;
+mod mounted;
 mod series;
 pub(crate) mod side_file;
 pub(crate) mod sqlite;
@@ -21,7 +23,7 @@ use std::time::Duration;
 
 use cairn_client_agent::host::Fingerprint;
 use cairn_client_agent::machine::{Capture, Cut, Look, OtherWriter, Print, Writer};
-use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Survey, find_writer, probe_file_system};
+use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Survey, find_writer};
 use cairn_client_files::tree::image::Index;
 use cairn_client_guard::pauser::{CurrentPauser, Pauser};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -96,12 +98,6 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce(&Limit<'_>) -> T + Send +
 
 impl StateReader {
     pub(super) fn new(setup: CaptureSetup) -> Self {
-        if !setup.capture.is_mounted()
-            && !setup.has_snapshot
-            && let Some(warning) = probe_file_system(setup.state.path())
-        {
-            tracing::warn!("{warning}");
-        }
         Self {
             setup,
             pauser: CurrentPauser::default(),

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::fs::{self, DirEntry};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use cairn_client_agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
@@ -34,7 +35,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::capture::cutter::CaptureSetup;
-use super::capture::mounted::MountedState;
+use super::capture::method::{self, CaptureMethod, Context};
 use super::capture::{StateReader, side_file};
 use super::damage::Damage;
 use super::hang::HangWatch;
@@ -77,7 +78,7 @@ pub enum End {
 async fn mark_copy<W: Workload>(host: &LinuxHost<'_, W>) {
     let Some(before) = host.state.read_mark().filter(|mark| mark.held == Held::Copy) else { return };
     // A load may have completed while the agent was stopping.
-    let mut mark = Mark { digest: host.output.digest().or(before.digest), ..before.clone() };
+    let mut mark = Mark { digest: host.context.output.digest().or(before.digest), ..before.clone() };
     // The fingerprint that a load stores on a directory needs extended attributes, and differs in another user
     // namespace. The comparison comes last, so that it notices any write that `print` includes.
     if let Some((segment, epoch)) = host.seen.get()
@@ -120,27 +121,30 @@ pub async fn run_agent(
     if output.put_torn_aside().map_err(Fault::from)? {
         state.create_folder().map_err(Fault::from)?;
     }
-    let reader = Arc::new(StateReader::new(setup));
-    let mounted = config.settings.capture.is_mounted().then(|| Arc::new(MountedState::new(&reader)));
-    let status = StatusReporter::new(home.spool.dir(), hangs.clone(), &config, mounted.clone());
+    let context = Arc::new(Context {
+        reader: Arc::new(StateReader::new(setup)),
+        name: config.name.clone(),
+        client,
+        local: home.endpoints.iter().take(1).cloned().collect(),
+        output,
+        hangs,
+        times_avoided: AtomicU64::default(),
+    });
+    let method = method::choose(Arc::clone(&context));
+    let status = StatusReporter::new(home.spool.dir(), context.hangs.clone(), &config, Arc::clone(&method));
     status.add_moved_aside(replaced::copies(state.path()));
     let host = LinuxHost {
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
-        mounted,
+        context,
+        method,
         volatile: VolatileMarker::new(&state),
         damage,
-        reader,
         staging,
-        hangs,
-        times_avoided: Cell::default(),
         status,
         is_standby: config.settings.standby,
         phase: Cell::default(),
         seen: Cell::default(),
         replaced: Replaced::default(),
-        name: config.name.clone(),
-        output,
-        client,
         home,
         state,
         notes,
@@ -151,11 +155,11 @@ pub async fn run_agent(
     let exit = tokio::select! {
         exit = driver::run(&host, config, orders) => Some(exit),
         () = host.until_standby_without_node() => None,
-        never = host.hangs.keep_probing() => match never {},
-        never = host.client.learn_endpoints(&home.node), if !is_managed => match never {},
+        never = host.context.hangs.keep_probing() => match never {},
+        never = host.context.client.learn_endpoints(&home.node), if !is_managed => match never {},
     };
     // A patch that ended with this process would leave the path torn.
-    host.output.until_idle().await;
+    host.context.output.until_idle().await;
     let Some(exit) = exit else { return Ok(End::NodeReplaced) };
     mark_copy(&host).await;
     match exit {
@@ -169,24 +173,16 @@ pub async fn run_agent(
 
 struct LinuxHost<'a, W> {
     home: &'a Home,
-    client: Client,
     state: StatePath,
     /// The content that the last load wrote to the path.
     replaced: Replaced,
-    /// The path as the output of loads.
-    output: InPlace,
-    name: Name,
     owner: Owner,
-    reader: Arc<StateReader>,
-    /// `None` unless the command runs on a mount.
-    mounted: Option<Arc<MountedState>>,
+    context: Arc<Context>,
+    method: Arc<dyn CaptureMethod>,
     volatile: VolatileMarker,
     damage: Damage,
     workload: W,
     staging: Arc<StagingArea>,
-    hangs: HangWatch,
-    /// [`HangWatch::times_avoided`] when the spool was last used.
-    times_avoided: Cell<u64>,
     hooks: Hooks,
     notes: Notes,
     status: StatusReporter,
@@ -244,16 +240,16 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
     }
 
     fn stuck_check(&self) -> StuckCheck {
-        let hangs = self.hangs.clone();
+        let hangs = self.context.hangs.clone();
         Box::new(move || hangs.is_stuck())
     }
 
     fn local_client(&self, timeout: Duration) -> Client {
-        self.client.with_endpoints(self.home.endpoints.iter().take(1).cloned().collect(), timeout)
+        self.context.client.with_endpoints(self.context.local.clone(), timeout)
     }
 
     fn any_client(&self, timeout: Duration) -> Client {
-        self.client.with_timeout(timeout)
+        self.context.client.with_timeout(timeout)
     }
 
     async fn check_claim(&self) -> Result<(), Fault> {
@@ -310,8 +306,8 @@ impl<W: Workload> Processes for LinuxHost<'_, W> {
         let mut variables = self.hooks.variables().to_vec();
         variables.push(("CAIRN_EPOCH", epoch.to_string().into()));
         variables.push(("CAIRN_VERSION", version.unwrap_or_default().to_string().into()));
-        let lock = guard_lock(self.staging.for_lock(), &self.name);
-        let started = self.workload.start(Launch { variables, lock, terms, pauser: self.reader.pauser() });
+        let lock = guard_lock(self.staging.for_lock(), &self.context.name);
+        let started = self.workload.start(Launch { variables, lock, terms, pauser: self.context.reader.pauser() });
         let failed = |error| Error::new(Code::Internal, format!("cannot start the guard: {}", Cause(&error)));
         Ok(started.await.map_err(failed)?)
     }
@@ -359,7 +355,7 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     }
 
     async fn print(&self) -> Option<Print> {
-        self.output.until_idle().await;
+        self.context.output.until_idle().await;
         self.state.look().await
     }
 
@@ -373,7 +369,7 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     }
 
     async fn forget_delivered(&self) {
-        self.output.forget().await;
+        self.context.output.forget().await;
     }
 
     fn read_mark(&self) -> Option<Mark> {
@@ -410,7 +406,8 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
 
     fn make_room(&self, size: u64) -> Result<(), Fault> {
         // A patch needs little room. If the whole version is loaded instead and does not fit, the next attempt makes room.
-        Ok(replaced::make_room(self.state.path(), if self.output.has_version() { 0 } else { size }).map(drop)?)
+        Ok(replaced::make_room(self.state.path(), if self.context.output.has_version() { 0 } else { size })
+            .map(drop)?)
     }
 
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
@@ -418,14 +415,17 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         if is_to_path {
             self.workload.vacate()?;
             // A directory that is still as it was loaded has no other agent's lock in it.
-            if !self.output.has_version() {
+            if !self.context.output.has_version() {
                 let path = self.state.path().to_owned();
                 tokio::task::spawn_blocking(move || check_replaceable(&path)).await.unwrap_or(Ok(()))?;
             }
-            self.reader.end_series().await;
+            self.context.reader.end_series().await;
         }
-        let loaded =
-            client.clone().loading_as(self.owner).load_in_place(options, &self.replaced, &self.output).await?;
+        let loaded = client
+            .clone()
+            .loading_as(self.owner)
+            .load_in_place(options, &self.replaced, &self.context.output)
+            .await?;
         if is_to_path {
             self.set_durable();
         }

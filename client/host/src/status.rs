@@ -17,7 +17,7 @@ use cairn_store::time::WallTime;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::capture::mounted::MountedState;
+use super::capture::method::CaptureMethod;
 use super::hang::HangWatch;
 use super::sync_habit::SyncHabit;
 
@@ -38,7 +38,8 @@ struct StatusWriter {
     /// `None` while the file cannot be created. The agent then runs without it.
     file: Option<StatusFile>,
     has_warned: bool,
-    mounted: Option<Arc<MountedState>>,
+    /// Weak, so that a write to a hung spool keeps none of the files of the capture.
+    method: Weak<dyn CaptureMethod>,
     sync_habit: SyncHabit,
 }
 
@@ -59,19 +60,14 @@ struct MachineFacts {
 }
 
 impl StatusReporter {
-    pub(super) fn new(
-        spool: &Path,
-        hangs: HangWatch,
-        config: &AgentConfig,
-        mounted: Option<Arc<MountedState>>,
-    ) -> Self {
+    pub(super) fn new(spool: &Path, hangs: HangWatch, config: &AgentConfig, method: Weak<dyn CaptureMethod>) -> Self {
         let mut writer = StatusWriter {
             spool: spool.into(),
             name: config.name.clone(),
             every: config.settings.every,
             file: None,
             has_warned: false,
-            mounted,
+            method,
             sync_habit: SyncHabit::default(),
         };
         writer.write_or_warn(Facts::default());
@@ -110,7 +106,7 @@ async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Rec
         let write = move || {
             let Some(writer) = writer.upgrade() else { return };
             let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
-            if is_heartbeat && let Some(totals) = writer.mounted.as_deref().and_then(MountedState::totals) {
+            if is_heartbeat && let Some(totals) = writer.method.upgrade().and_then(|method| method.totals()) {
                 writer.sync_habit.sample(totals);
             }
             writer.write_or_warn(facts);
@@ -169,7 +165,7 @@ impl StatusWriter {
             }),
             evidence: Evidence {
                 proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
-                bypass: self.mounted.as_deref().and_then(MountedState::bypass),
+                bypass: self.method.upgrade().and_then(|method| method.bypass()),
                 moved_aside: moved_aside.map(|path| path.display().to_string()),
                 rarely_syncs: self.sync_habit.is_rare(),
             },

@@ -1,0 +1,99 @@
+//! Capture with `--capture mount` and `--sync`. The mount covers the path only while the command runs.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cairn_client_agent::driver::REQUEST_MAX;
+use cairn_client_agent::machine::{Cut, Look};
+use cairn_client_mount::Fsyncs;
+use cairn_client_protocol::fault::Fault;
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::save::{SaveOptions, SaveOutcome};
+
+use super::{CaptureMethod, Context};
+use crate::capture::mounted::MountedState;
+use crate::capture::staged::Staged;
+use crate::sync_habit::Totals;
+
+pub(super) struct ByMount {
+    context: Arc<Context>,
+    state: Arc<MountedState>,
+}
+
+impl ByMount {
+    pub(super) fn new(context: Arc<Context>) -> Self {
+        Self { state: Arc::new(MountedState::new(&context.reader)), context }
+    }
+
+    fn covers_path(&self) -> bool {
+        self.state.active().is_some()
+    }
+}
+
+#[async_trait(?Send)]
+impl CaptureMethod for ByMount {
+    async fn attach(&self) -> Result<(), Fault> {
+        let loaded = self.context.output.take_image().await;
+        if loaded.is_none() {
+            self.context.inherit_layout().await;
+        }
+        self.state.mount(&self.context.client.with_timeout(REQUEST_MAX), loaded).await
+    }
+
+    async fn detach(&self) -> bool {
+        if self.covers_path() {
+            self.context.reader.note_mount_writers().await;
+        }
+        self.state.unmount().await
+    }
+
+    async fn until_broken(&self) {
+        let Some(mount) = self.state.active() else { return pending().await };
+        tokio::select! {
+            () = mount.until_broken() => {}
+            never = self.state.keep_auditing() => match never {},
+        }
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        if self.covers_path() { Ok(()) } else { self.context.check_path() }
+    }
+
+    async fn look(&self, is_for_save: bool) -> Option<Look> {
+        if self.covers_path() { Some(self.state.look().await) } else { self.context.look_at_path(is_for_save).await }
+    }
+
+    async fn cut(&self, pause: bool) -> (Cut, Duration) {
+        if pause {
+            // Such a cut first uses the spool while the command is paused.
+            self.context.hangs.probe_spool().await;
+        }
+        self.state.cut(pause, self.context.open_newest_here()).await
+    }
+
+    async fn stage_cut(&self, client: &Client) -> Result<Staged, Fault> {
+        self.state.stage(client, self.context.open_newest(client)).await
+    }
+
+    async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
+        self.state.save(client, options).await
+    }
+
+    fn syncs_at_save(&self) -> bool {
+        false
+    }
+
+    fn fsyncs(&self) -> Option<&Fsyncs> {
+        self.state.fsyncs.as_deref()
+    }
+
+    fn totals(&self) -> Option<Totals> {
+        self.state.totals()
+    }
+
+    fn bypass(&self) -> Option<String> {
+        self.state.bypass()
+    }
+}
