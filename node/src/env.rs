@@ -20,10 +20,10 @@ mod pace;
 pub mod real;
 mod seeded;
 
-use std::fmt;
-use std::io;
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use async_trait::async_trait;
 use cairn_store::id::CopyId;
@@ -31,6 +31,7 @@ use cairn_store::time::WallTime;
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 
 pub use cairn_store::disk::{Disk, ReadAt, SegmentWriter};
 
@@ -58,6 +59,8 @@ pub struct Env {
     pub objects: Option<Arc<dyn Objects>>,
 }
 
+type AnyResult = Box<dyn Any + Send>;
+
 impl fmt::Debug for Env {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Env")
@@ -82,12 +85,21 @@ impl Env {
 
     /// Runs `work` on the blocking pool and waits for its result.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-        let (tx, rx) = tokio::sync::oneshot::channel();
+        let result = self.start_blocking(Box::new(move || Box::new(work()))).await;
+        match result.map(AnyResult::downcast) {
+            Ok(Ok(result)) => Ok(*result),
+            _ => Err(io::Error::other("the blocking work ended without a result")),
+        }
+    }
+
+    /// Has no type parameter, so that the channel is compiled once instead of for each type of result.
+    fn start_blocking(&self, work: Box<dyn FnOnce() -> AnyResult + Send>) -> oneshot::Receiver<AnyResult> {
+        let (tx, rx) = oneshot::channel();
         self.spawn.blocking(Box::new(move || {
             // The caller may have been cancelled.
             let _ = tx.send(work());
         }));
-        rx.await.map_err(|_| io::Error::other("the blocking work ended without a result"))
+        rx
     }
 
     /// Runs a task that may block between its awaits, and waits for its result. The task must not use the clock's
@@ -96,7 +108,7 @@ impl Env {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let (tx, rx) = tokio::sync::oneshot::channel();
+        let (tx, rx) = oneshot::channel();
         self.spawn.dedicated(Box::pin(async move {
             // The caller may have been cancelled.
             let _ = tx.send(task.await);

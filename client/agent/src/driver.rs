@@ -29,6 +29,7 @@ use cairn_client_protocol::lease::Moment;
 use cairn_client_requests::connection::Client;
 use cairn_store::id::RequestId;
 use cairn_store::segment::{Epoch, Version};
+use futures::future::LocalBoxFuture;
 use tokio::time::timeout;
 
 use super::host::{Clock, GuardMessage, GuardedCommand, Hook, Host, MachineStep};
@@ -50,14 +51,14 @@ const GLANCE_MAX: Duration = Duration::from_secs(1);
 /// A source of orders for the agent: signals, or a cluster manager.
 pub trait Orders {
     /// Waits for the next order. Must be cancel-safe.
-    fn next(&mut self) -> impl Future<Output = Order>;
+    fn next(&mut self) -> LocalBoxFuture<'_, Order>;
 
     /// Receives the machine after each event.
     fn observe(&mut self, _machine: &Machine) {}
 }
 
 /// Runs an agent until it ends.
-pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut impl Orders) -> Exit {
+pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders) -> Exit {
     let agent = Agent::new(host, config);
     let (follower, saver) = (Follower::new(&agent), Saver::new(&agent));
     let outage = Outage::new(&agent);
@@ -136,7 +137,7 @@ struct Driver<'a, H: Host> {
 }
 
 impl<'a, H: Host> Driver<'a, H> {
-    async fn drive(&mut self, mut actions: Vec<Action>, orders: &mut impl Orders) -> Result<Exit, Fault> {
+    async fn drive(&mut self, mut actions: Vec<Action>, orders: &mut dyn Orders) -> Result<Exit, Fault> {
         let (host, mut event) = (self.agent.host, Event::Tick);
         loop {
             orders.observe(&self.machine);
@@ -329,7 +330,7 @@ impl<'a, H: Host> Driver<'a, H> {
     }
 
     /// Waits for the next event.
-    async fn next(&mut self, orders: &mut impl Orders) -> Event {
+    async fn next(&mut self, orders: &mut dyn Orders) -> Event {
         if let Some(reply) = self.replies.pop_front() {
             return reply;
         }

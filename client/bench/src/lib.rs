@@ -49,6 +49,7 @@ use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::interruptions::interrupted;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
+use futures::future::LocalBoxFuture;
 
 use self::lab::{Peers, network};
 use self::results::Sheet;
@@ -57,70 +58,76 @@ use self::site::{Shape, TestCluster};
 use self::status_line::Stage;
 
 /// Runs one benchmark. It cleans up even if a signal ends it early.
-pub async fn run(globals: &Globals, command: BenchCommand, output: &Output) -> Result<u8, Report> {
-    let interrupted = interrupted();
-    tokio::pin!(interrupted);
-    let link_rate = command.link_rate();
-    if link_rate.is_some() && globals.flagged_endpoints().is_some() {
-        return Err(site::not_own("links can be rate-limited only"));
-    }
-    // From its own network namespace, the benchmark cannot reach the nodes in `CAIRN_ENDPOINTS`.
-    let named = named_endpoints(globals).filter(|_| link_rate.is_none());
-    let common = command.common();
-    if common.open && named.is_some() {
-        return Err(site::not_own("--open can be used only"));
-    }
-    // Report missing programs before starting anything.
-    let peers = Peers::find(&command, output)?;
-    if let Some(rate) = link_rate {
-        network::enter(rate)?;
-    }
-    let stage = Stage::new();
-    let prepared = async {
-        stage.say("starting");
-        match named {
-            Some(endpoints) => {
-                let site = TestCluster::running(endpoints, globals.timeout()).await?;
-                let ground = Ground::make(common.dir.as_deref().unwrap_or(site.beside_spool()))?;
-                Ok::<_, Report>((site, ground))
-            }
-            None => {
-                let ground = Ground::make(common.dir.as_deref().unwrap_or(&std::env::temp_dir()))?;
-                let shape = shape(&command);
-                let dir = ground.folder("cluster")?;
-                let site = match link_rate {
-                    Some(rate) => {
-                        TestCluster::start_shaped(&dir, shape.nodes, rate, common.open, globals.timeout()).await?
-                    }
-                    None => TestCluster::start(&dir, &shape, common.open, globals.timeout()).await?,
-                };
-                Ok((site, ground))
-            }
+pub fn run<'a>(
+    globals: &'a Globals,
+    command: BenchCommand,
+    output: &'a Output,
+) -> LocalBoxFuture<'a, Result<u8, Report>> {
+    Box::pin(async move {
+        let interrupted = interrupted();
+        tokio::pin!(interrupted);
+        let link_rate = command.link_rate();
+        if link_rate.is_some() && globals.flagged_endpoints().is_some() {
+            return Err(site::not_own("links can be rate-limited only"));
         }
-    };
-    let (site, ground) = tokio::select! {
-        prepared = prepared => prepared?,
-        report = &mut interrupted => return Err(report.without_effect()),
-    };
-    let measured = tokio::select! {
-        measured = measure(&command, &site, &ground, &peers, &stage) => measured,
-        report = &mut interrupted => Err(report.without_effect()),
-    };
-    stage.say("cleaning up");
-    // The order matters: delete the directory only after all processes that write to it have stopped.
-    let is_closed = site.is_closed;
-    let cleaned_up = site.clean_up().await;
-    drop(ground);
-    drop(stage);
-    let sheet = match (measured, &cleaned_up) {
-        // The hint about leftover segments matters more than the hint of the original error.
-        (Err(report), Err(Report { hint: Some(left), .. })) => {
-            return Err(Report { hint: Some(format!("some segments were not removed: {left}")), ..report });
+        // From its own network namespace, the benchmark cannot reach the nodes in `CAIRN_ENDPOINTS`.
+        let named = named_endpoints(globals).filter(|_| link_rate.is_none());
+        let common = command.common();
+        if common.open && named.is_some() {
+            return Err(site::not_own("--open can be used only"));
         }
-        (measured, _) => measured?,
-    };
-    output.print(&sheet.fact("closed", is_closed))?;
-    cleaned_up.map(|()| 0)
+        // Report missing programs before starting anything.
+        let peers = Peers::find(&command, output)?;
+        if let Some(rate) = link_rate {
+            network::enter(rate)?;
+        }
+        let stage = Stage::new();
+        let prepared = async {
+            stage.say("starting");
+            match named {
+                Some(endpoints) => {
+                    let site = TestCluster::running(endpoints, globals.timeout()).await?;
+                    let ground = Ground::make(common.dir.as_deref().unwrap_or(site.beside_spool()))?;
+                    Ok::<_, Report>((site, ground))
+                }
+                None => {
+                    let ground = Ground::make(common.dir.as_deref().unwrap_or(&std::env::temp_dir()))?;
+                    let shape = shape(&command);
+                    let dir = ground.folder("cluster")?;
+                    let site = match link_rate {
+                        Some(rate) => {
+                            TestCluster::start_shaped(&dir, shape.nodes, rate, common.open, globals.timeout()).await?
+                        }
+                        None => TestCluster::start(&dir, &shape, common.open, globals.timeout()).await?,
+                    };
+                    Ok((site, ground))
+                }
+            }
+        };
+        let (site, ground) = tokio::select! {
+            prepared = prepared => prepared?,
+            report = &mut interrupted => return Err(report.without_effect()),
+        };
+        let measured = tokio::select! {
+            measured = measure(&command, &site, &ground, &peers, &stage) => measured,
+            report = &mut interrupted => Err(report.without_effect()),
+        };
+        stage.say("cleaning up");
+        // The order matters: delete the directory only after all processes that write to it have stopped.
+        let is_closed = site.is_closed;
+        let cleaned_up = site.clean_up().await;
+        drop(ground);
+        drop(stage);
+        let sheet = match (measured, &cleaned_up) {
+            // The hint about leftover segments matters more than the hint of the original error.
+            (Err(report), Err(Report { hint: Some(left), .. })) => {
+                return Err(Report { hint: Some(format!("some segments were not removed: {left}")), ..report });
+            }
+            (measured, _) => measured?,
+        };
+        output.print(&sheet.fact("closed", is_closed))?;
+        cleaned_up.map(|()| 0)
+    })
 }
 
 /// Returns the endpoints of an existing cluster to measure. Those in a key file do not count, so that a key in the

@@ -51,6 +51,7 @@ use cairn_client_terminal::report::Report;
 use cairn_client_terminal::save_args::CopiesArgs;
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
+use futures::future::LocalBoxFuture;
 use rustix::process::Signal;
 use tokio::time::Duration;
 
@@ -69,69 +70,72 @@ pub use managed::{attend, order};
 const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
 
 /// Runs `cairn run`, and returns its exit code.
-pub async fn run(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
-    check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
-    // Record the working directory now: loading a version may replace it or one of its parents.
-    let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
-    let capture = args.capture()?;
-    let state = StatePath::open(&args.state)?.selecting(args.selection.into());
-    if capture.is_mounted() {
-        check_mountable(&state)?;
-    }
-    if !args.force {
-        check_name(&state, &args.name)?;
-    }
-    let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
-    descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
-    let owner = args.owner.unwrap_or_default();
-    let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, snapshot, .. } = args;
-    let health = args.health.map(|command| (command, args.health_every));
-    let hooks = HookCommands { on_claim, on_release, before_save, after_save, heartbeat, snapshot, health };
-    let settings = Settings {
-        standby: args.standby,
-        state: state.path().into(),
-        ack: args.copies.ack.into(),
-        every: args.every.0,
-        capture,
-        before_save: hooks.before_save.is_some(),
-        after_save: hooks.after_save.is_some(),
-        stop_signal: args.stop_signal,
-        grace: args.grace,
-        restarts: args.restarts,
-        failure_code: args.failure_code,
-        timeout: globals.timeout,
-        last_save: globals.timeout.unwrap_or(LAST_SAVE_MAX),
-        live_snapshot: hooks.snapshot.is_some(),
-        health_every: hooks.health.as_ref().map(|(_, every)| *every),
-        health_failures: args.health_failures,
-        health_start: args.health_start,
-        fall_back: args.fall_back,
-        hand_over_after: args.hand_over_after.0,
-        heartbeat: hooks.heartbeat.is_some(),
-        ..Settings::default()
-    };
-    let config = AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
-    let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
-    let mount = capture.is_mounted().then(|| state.path().into());
-    let program = Program { command: args.command, folder, stop_signal, mount };
-    let application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
-    let mut endpoints = globals.endpoints();
-    let mut candidates = endpoints.clone();
-    loop {
-        let notes = Notes::new(config.name.clone(), globals.output);
-        let mut home = tokio::select! {
-            home = startup::until_served(&candidates, globals.timeout, Some(&config), &notes) => home?,
-            () = signals.end() => return Ok(0),
-        };
-        // A replacement must have the same endpoint: other nodes on this machine may have their own agents.
-        candidates = home.endpoints.iter().take(1).cloned().collect();
-        endpoints.retain(|endpoint| !candidates.contains(endpoint));
-        home.endpoints = [candidates.as_slice(), &endpoints].concat();
-        if run_on_node(&config, &application, (&home, &state, notes), &mut signals).await? == End::Done {
-            return Ok(0);
+pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Report>> {
+    Box::pin(async move {
+        check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
+        // Record the working directory now: loading a version may replace it or one of its parents.
+        let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
+        let capture = args.capture()?;
+        let state = StatePath::open(&args.state)?.selecting(args.selection.into());
+        if capture.is_mounted() {
+            check_mountable(&state)?;
         }
-        tracing::warn!("the local node has lost its data directory: waiting for its replacement");
-    }
+        if !args.force {
+            check_name(&state, &args.name)?;
+        }
+        let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
+        descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
+        let owner = args.owner.unwrap_or_default();
+        let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, snapshot, .. } = args;
+        let health = args.health.map(|command| (command, args.health_every));
+        let hooks = HookCommands { on_claim, on_release, before_save, after_save, heartbeat, snapshot, health };
+        let settings = Settings {
+            standby: args.standby,
+            state: state.path().into(),
+            ack: args.copies.ack.into(),
+            every: args.every.0,
+            capture,
+            before_save: hooks.before_save.is_some(),
+            after_save: hooks.after_save.is_some(),
+            stop_signal: args.stop_signal,
+            grace: args.grace,
+            restarts: args.restarts,
+            failure_code: args.failure_code,
+            timeout: globals.timeout,
+            last_save: globals.timeout.unwrap_or(LAST_SAVE_MAX),
+            live_snapshot: hooks.snapshot.is_some(),
+            health_every: hooks.health.as_ref().map(|(_, every)| *every),
+            health_failures: args.health_failures,
+            health_start: args.health_start,
+            fall_back: args.fall_back,
+            hand_over_after: args.hand_over_after.0,
+            heartbeat: hooks.heartbeat.is_some(),
+            ..Settings::default()
+        };
+        let config =
+            AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
+        let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
+        let mount = capture.is_mounted().then(|| state.path().into());
+        let program = Program { command: args.command, folder, stop_signal, mount };
+        let application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
+        let mut endpoints = globals.endpoints();
+        let mut candidates = endpoints.clone();
+        loop {
+            let notes = Notes::new(config.name.clone(), globals.output);
+            let mut home = tokio::select! {
+                home = startup::until_served(&candidates, globals.timeout, Some(&config), &notes) => home?,
+                () = signals.end() => return Ok(0),
+            };
+            // A replacement must have the same endpoint: other nodes on this machine may have their own agents.
+            candidates = home.endpoints.iter().take(1).cloned().collect();
+            endpoints.retain(|endpoint| !candidates.contains(endpoint));
+            home.endpoints = [candidates.as_slice(), &endpoints].concat();
+            if run_on_node(&config, &application, (&home, &state, notes), &mut signals).await? == End::Done {
+                return Ok(0);
+            }
+            tracing::warn!("the local node has lost its data directory: waiting for its replacement");
+        }
+    })
 }
 
 /// `cairn unmount`

@@ -25,7 +25,6 @@ use cairn_client_requests::load::LoadOptions;
 use cairn_client_terminal::report::Report;
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
-use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Kind, Version};
 use futures::future::BoxFuture;
@@ -99,7 +98,7 @@ pub async fn run_agent(
     config: AgentConfig,
     application: Application<impl Workload>,
     (home, state, notes): (&Home, StatePath, Notes),
-    orders: &mut impl Orders,
+    orders: &mut dyn Orders,
 ) -> Result<End, Report> {
     let Application { workload, hooks, pause_max, owner } = application;
     let client = home.client(REQUEST_MAX).await?;
@@ -131,7 +130,7 @@ pub async fn run_agent(
         times_avoided: AtomicU64::default(),
     });
     let method = method::choose(Arc::clone(&context));
-    let status = StatusReporter::new(home.spool.dir(), context.hangs.clone(), &config, Arc::clone(&method));
+    let status = StatusReporter::new(home.spool.dir(), context.hangs.clone(), &config, Arc::downgrade(&method));
     status.add_moved_aside(replaced::copies(state.path()));
     let host = LinuxHost {
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),

@@ -5,6 +5,7 @@ use std::io;
 use cairn_client_agent::driver::Orders;
 use cairn_client_agent::machine::Order;
 use cairn_client_protocol::hangup::Hangup;
+use futures::future::LocalBoxFuture;
 use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -38,14 +39,16 @@ impl Signals {
 }
 
 impl Orders for Signals {
-    async fn next(&mut self) -> Order {
-        tokio::select! {
-            _ = self.int.recv() => Order::End(Number::INT.as_raw()),
-            _ = self.term.recv() => Order::End(Number::TERM.as_raw()),
-            _ = self.usr1.recv() => Order::Save,
-            _ = self.usr2.recv() => Order::Pass(Number::USR2.as_raw()),
-            () = self.hup.recv() => Order::Pass(Number::HUP.as_raw()),
-            _ = self.quit.recv() => Order::Pass(Number::QUIT.as_raw()),
-        }
+    fn next(&mut self) -> LocalBoxFuture<'_, Order> {
+        Box::pin(async move {
+            tokio::select! {
+                _ = self.int.recv() => Order::End(Number::INT.as_raw()),
+                _ = self.term.recv() => Order::End(Number::TERM.as_raw()),
+                _ = self.usr1.recv() => Order::Save,
+                _ = self.usr2.recv() => Order::Pass(Number::USR2.as_raw()),
+                () = self.hup.recv() => Order::Pass(Number::HUP.as_raw()),
+                _ = self.quit.recv() => Order::Pass(Number::QUIT.as_raw()),
+            }
+        })
     }
 }

@@ -67,6 +67,7 @@ use std::time::Duration;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::interruptions::Interruptions;
 use cairn_client_terminal::report::Report;
+use futures::future::LocalBoxFuture;
 
 use self::api::Api;
 use self::args::{DriverArgs, KubernetesCommand};
@@ -77,17 +78,19 @@ use self::host_dir::HostDir;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs a program of the chart, and returns its exit code.
-pub async fn run(globals: &Globals, command: KubernetesCommand) -> Result<u8, Report> {
-    match command {
-        KubernetesCommand::Member(args) => member::run(&Api::in_cluster()?, &args).await.map(|()| 0),
-        KubernetesCommand::Driver(args) => drive(globals, args).await.map(|()| 0),
-        KubernetesCommand::Ready { kubelet_dir } => {
-            health::check_ready(&globals.client(), &kubelet_dir).await.map(|()| 0)
+pub fn run(globals: &Globals, command: KubernetesCommand) -> LocalBoxFuture<'_, Result<u8, Report>> {
+    Box::pin(async move {
+        match command {
+            KubernetesCommand::Member(args) => member::run(&Api::in_cluster()?, &args).await.map(|()| 0),
+            KubernetesCommand::Driver(args) => drive(globals, args).await.map(|()| 0),
+            KubernetesCommand::Ready { kubelet_dir } => {
+                health::check_ready(&globals.client(), &kubelet_dir).await.map(|()| 0)
+            }
+            KubernetesCommand::Volume(args) => agent::run(globals, args).await,
+            // Handled in `main`.
+            KubernetesCommand::Guard(_) => Ok(0),
         }
-        KubernetesCommand::Volume(args) => agent::run(globals, args).await,
-        // Handled in `main`.
-        KubernetesCommand::Guard(_) => Ok(0),
-    }
+    })
 }
 
 /// Serves the kubelet and runs the control loops, until a signal arrives.

@@ -21,6 +21,7 @@ use cairn_store::id::{Incarnation, RequestId};
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::{Kind, Version};
+use futures::future::BoxFuture;
 
 use crate::connection::poll::follow;
 use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
@@ -145,80 +146,85 @@ impl Client {
         self.load_as(options, replaced, true, Some(output)).await
     }
 
-    async fn load_as(
-        &self,
+    fn load_as<'a>(
+        &'a self,
         options: LoadOptions,
-        replaced: &Replaced,
+        replaced: &'a Replaced,
         is_copied: bool,
-        in_place: Option<&InPlace>,
-    ) -> Result<Loaded, Fault> {
-        let LoadOptions { name, version, on, claim, lease, stale, from_tier, output, range, request, observer } =
-            options;
-        if let Some(output) = output.clone() {
-            // Check the output first, so that nothing is claimed if it cannot be written.
-            let (checked, ranged) = (output.clone(), range.is_some());
-            let needs_kind = blocking(move || checked.check(ranged).map(|()| checked.needs_kind(ranged))).await??;
-            // Without a claim, these checks can wait for the result of the load.
-            if claim && (needs_kind || ranged) {
-                let shown = self.show(&name).await?;
-                output.check_kind(shown.summary.kind, ranged)?;
-                let meant = version.or(shown.summary.head);
-                // If the version does not exist, leave the error to the node.
-                if let Some(meant) = shown.versions.iter().find(|one| Some(one.version) == meant) {
-                    let mut size = meant.size;
-                    // Only a load tells the size of an image's tar stream.
-                    if ranged && shown.summary.kind == Kind::Tree {
-                        let (request, wait, name, on) =
-                            (self.new_request(), self.wait_in_all(), name.clone(), on.clone());
-                        let asked = LoadRequest {
-                            request,
-                            wait,
-                            name,
-                            version,
-                            on,
-                            claim: false,
-                            lease: None,
-                            stale,
-                            from_tier,
-                        };
-                        let details = LoadDetails { is_copied: true, ..LoadDetails::default() };
-                        size = self.bring(&asked, details, false, observer.as_ref()).await?.size;
+        in_place: Option<&'a InPlace>,
+    ) -> BoxFuture<'a, Result<Loaded, Fault>> {
+        Box::pin(async move {
+            let LoadOptions { name, version, on, claim, lease, stale, from_tier, output, range, request, observer } =
+                options;
+            if let Some(output) = output.clone() {
+                // Check the output first, so that nothing is claimed if it cannot be written.
+                let (checked, ranged) = (output.clone(), range.is_some());
+                let needs_kind =
+                    blocking(move || checked.check(ranged).map(|()| checked.needs_kind(ranged))).await??;
+                // Without a claim, these checks can wait for the result of the load.
+                if claim && (needs_kind || ranged) {
+                    let shown = self.show(&name).await?;
+                    output.check_kind(shown.summary.kind, ranged)?;
+                    let meant = version.or(shown.summary.head);
+                    // If the version does not exist, leave the error to the node.
+                    if let Some(meant) = shown.versions.iter().find(|one| Some(one.version) == meant) {
+                        let mut size = meant.size;
+                        // Only a load tells the size of an image's tar stream.
+                        if ranged && shown.summary.kind == Kind::Tree {
+                            let (request, wait, name, on) =
+                                (self.new_request(), self.wait_in_all(), name.clone(), on.clone());
+                            let asked = LoadRequest {
+                                request,
+                                wait,
+                                name,
+                                version,
+                                on,
+                                claim: false,
+                                lease: None,
+                                stale,
+                                from_tier,
+                            };
+                            let details = LoadDetails { is_copied: true, ..LoadDetails::default() };
+                            size = self.bring(&asked, details, false, observer.as_ref()).await?.size;
+                        }
+                        check_range(range, &name, size)?;
                     }
-                    check_range(range, &name, size)?;
-                }
-                if let Output::File { path, link: true, .. } = &output {
-                    link::check(self, on.as_ref(), path).await?;
+                    if let Output::File { path, link: true, .. } = &output {
+                        link::check(self, on.as_ref(), path).await?;
+                    }
                 }
             }
-        }
-        // A load that is copied to an output can use any node. A claim stays on the node that may have granted it.
-        let anywhere = !claim && output.as_ref().is_some_and(|output| !output.is_link());
-        let wait = if anywhere { self.wait() } else { self.wait_in_all() };
-        let takes_images = is_copied && range.is_none() && !matches!(output, Some(Output::Stream(_)));
-        let mut details = LoadDetails { is_copied, takes_images, trusts_disk: in_place.is_some() };
-        let mut asked = LoadRequest { request, wait, name, version, on, claim, lease, stale, from_tier };
-        let mut loaded = self.bring(&asked, details, anywhere, observer.as_ref()).await?;
-        let Some(output) = output else { return Ok(loaded) };
-        let mut deliveries = 1;
-        loop {
-            match self.deliver(&asked, &loaded, (&output, replaced, in_place), range, observer.as_ref()).await {
-                // The copy is corrupt or was removed. Load again, from another source or the newest version, without
-                // repeating the claim.
-                Err(Undelivered::BadCopy(_)) if deliveries < DELIVERIES_MAX => {
-                    deliveries += 1;
-                    details.trusts_disk = false;
-                    let version = if loaded.claimed { Some(loaded.version) } else { asked.version };
-                    asked = LoadRequest { request: self.new_request(), version, claim: false, lease: None, ..asked };
-                    let better = self.bring(&asked, details, anywhere && !loaded.claimed, observer.as_ref()).await;
-                    let better = better.map_err(|fault| if loaded.claimed { fault.unknown() } else { fault })?;
-                    if loaded.claimed && !is_same_ownership(&loaded, &better) {
-                        return Err(lost(&loaded));
+            // A load that is copied to an output can use any node. A claim stays on the node that may have granted it.
+            let anywhere = !claim && output.as_ref().is_some_and(|output| !output.is_link());
+            let wait = if anywhere { self.wait() } else { self.wait_in_all() };
+            let takes_images = is_copied && range.is_none() && !matches!(output, Some(Output::Stream(_)));
+            let mut details = LoadDetails { is_copied, takes_images, trusts_disk: in_place.is_some() };
+            let mut asked = LoadRequest { request, wait, name, version, on, claim, lease, stale, from_tier };
+            let mut loaded = self.bring(&asked, details, anywhere, observer.as_ref()).await?;
+            let Some(output) = output else { return Ok(loaded) };
+            let mut deliveries = 1;
+            loop {
+                match self.deliver(&asked, &loaded, (&output, replaced, in_place), range, observer.as_ref()).await {
+                    // The copy is corrupt or was removed. Load again, from another source or the newest version, without
+                    // repeating the claim.
+                    Err(Undelivered::BadCopy(_)) if deliveries < DELIVERIES_MAX => {
+                        deliveries += 1;
+                        details.trusts_disk = false;
+                        let version = if loaded.claimed { Some(loaded.version) } else { asked.version };
+                        asked =
+                            LoadRequest { request: self.new_request(), version, claim: false, lease: None, ..asked };
+                        let better =
+                            self.bring(&asked, details, anywhere && !loaded.claimed, observer.as_ref()).await;
+                        let better = better.map_err(|fault| if loaded.claimed { fault.unknown() } else { fault })?;
+                        if loaded.claimed && !is_same_ownership(&loaded, &better) {
+                            return Err(lost(&loaded));
+                        }
+                        loaded = Loaded { claimed: loaded.claimed, ..better };
                     }
-                    loaded = Loaded { claimed: loaded.claimed, ..better };
+                    delivered => return delivery_of(loaded, delivered),
                 }
-                delivered => return delivery_of(loaded, delivered),
             }
-        }
+        })
     }
 
     async fn deliver(

@@ -43,6 +43,7 @@ use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Ack, Epoch, KEEP_DEFAULT, Kind, Version};
+use futures::future::BoxFuture;
 
 use crate::connection::Client;
 use crate::progress::Observer;
@@ -223,6 +224,7 @@ impl<S> SaveOptions<S> {
 
 /// A committed version, and whether it has the copies that were requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SaveOutcome {
     /// The committed version.
     pub saved: Saved,
@@ -279,29 +281,35 @@ impl Client {
     ///
     /// The client's time-out limits the time without progress. Needs a tokio runtime with a blocking thread pool. If
     /// the future is dropped, the spool is still cleaned up, but the node may complete the save.
-    pub async fn save_version(&self, options: SaveOptions) -> Result<SaveOutcome, Fault> {
-        if let (Source::Tree(path), Some(_)) = (&options.source, options.epoch)
-            && let Some(state) = SyncedState::find(path.clone(), options.name.clone()).await?
-        {
-            return Box::pin(self.save_synced(state, options.map_source(drop))).await;
-        }
-        let may_degrade = options.may_degrade;
-        let omissions = Omissions::of(&options, matches!(options.source, Source::File { .. }));
-        omissions.report(self, self.complete(SaveJob::open(options).await?, may_degrade).await).await
+    pub fn save_version(&self, options: SaveOptions) -> BoxFuture<'_, Result<SaveOutcome, Fault>> {
+        Box::pin(async move {
+            if let (Source::Tree(path), Some(_)) = (&options.source, options.epoch)
+                && let Some(state) = SyncedState::find(path.clone(), options.name.clone()).await?
+            {
+                return Box::pin(self.save_synced(state, options.map_source(drop))).await;
+            }
+            let may_degrade = options.may_degrade;
+            let omissions = Omissions::of(&options, matches!(options.source, Source::File { .. }));
+            omissions.report(self, self.complete(SaveJob::open(options).await?, may_degrade).await).await
+        })
     }
 
     /// Works like [`Client::save_version`], for content in memory.
-    pub async fn save_from_memory(&self, options: SaveOptions<InMemory>) -> Result<SaveOutcome, Fault> {
-        let may_degrade = options.may_degrade;
-        let omissions = Omissions::of(&options, false);
-        omissions.report(self, self.complete(SaveJob::in_memory(options), may_degrade).await).await
+    pub fn save_from_memory(&self, options: SaveOptions<InMemory>) -> BoxFuture<'_, Result<SaveOutcome, Fault>> {
+        Box::pin(async move {
+            let may_degrade = options.may_degrade;
+            let omissions = Omissions::of(&options, false);
+            omissions.report(self, self.complete(SaveJob::in_memory(options), may_degrade).await).await
+        })
     }
 
-    async fn complete(&self, mut job: SaveJob, may_degrade: bool) -> Result<SaveOutcome, Fault> {
-        let outcome = job.run(self).await;
-        let (outcome, down) = if may_degrade { self.degrade(&mut job, outcome).await } else { (outcome, None) };
-        let warnings = job.take_warnings();
-        let saved = job.end(outcome).await?;
-        Ok(SaveOutcome { saved, under_replicated: down.is_some(), down: down.unwrap_or_default(), warnings })
+    fn complete(&self, mut job: SaveJob, may_degrade: bool) -> BoxFuture<'_, Result<SaveOutcome, Fault>> {
+        Box::pin(async move {
+            let outcome = job.run(self).await;
+            let (outcome, down) = if may_degrade { self.degrade(&mut job, outcome).await } else { (outcome, None) };
+            let warnings = job.take_warnings();
+            let saved = job.end(outcome).await?;
+            Ok(SaveOutcome { saved, under_replicated: down.is_some(), down: down.unwrap_or_default(), warnings })
+        })
     }
 }

@@ -12,6 +12,7 @@ use cairn_store::id::ClusterId;
 use cairn_store::meta::{Backup, BackupError, State};
 use cairn_store::segment::{CopyState, Segment, Standing, Version, VersionRecord};
 use futures::TryStreamExt;
+use futures::future::LocalBoxFuture;
 use serde::Serialize;
 
 use super::{Finding, OnFinding, What};
@@ -48,75 +49,80 @@ pub struct GlobalSummary {
 ///
 /// # Errors
 /// The store is unreachable or is not initialised as global storage.
-pub async fn check(
-    state: &State,
-    objects: &dyn Objects,
-    report: &mut OnFinding<'_>,
-    moved: &mut dyn FnMut(u64),
-) -> io::Result<GlobalSummary> {
-    let cluster = state.cluster.ok_or_else(|| io::Error::other("the node has never been in a cluster"))?;
-    let mark =
-        read(objects, MARK, MARK_BYTES_MAX).await?.ok_or_else(|| io::Error::other(format!("there is no {MARK}")))?;
-    let tier = mark::read(&mark).map_err(|e| io::Error::other(format!("{MARK}: {e}")))?;
-    let (url, revision) = (objects.address(), state.revision);
-    let mut summary = GlobalSummary { url, revision, ..GlobalSummary::default() };
-    // A restored cluster also refers to objects that its predecessors uploaded.
-    let referred = state.archives.values().flat_map(|archive| archive.objects.values().map(|object| object.cluster));
-    let clusters: BTreeSet<ClusterId> = referred.chain([cluster]).collect();
-    let mut there = BTreeMap::new();
-    for one in &clusters {
-        list(objects, *one, &mut there, report).await?;
-    }
-    summary.manifests = there.iter().filter(|(stem, found)| stem.cluster == cluster && found.manifest).count() as u64;
-    summary.backups = check_backups(objects, cluster, report, moved).await?;
-    for (id, archive) in &state.archives {
-        let Some(segment) = state.segments.get(id) else { continue };
-        for (version, object) in &archive.objects {
-            let Some(record) = segment.versions.get(version).filter(|_| object.tier == tier) else { continue };
-            let stem = object.stem(*id, *version, record.digest);
-            let found = there.remove(&stem).unwrap_or_default();
-            summary.objects += 1;
-            summary.bytes = summary.bytes.saturating_add(record.size);
-            let of = Of { segment, version: *version, record, stem };
-            let wrong = of.check(objects, found, object.published, moved).await?;
-            for (part, problem) in wrong {
-                let key = stem.key(part).to_string();
-                let known = object.state != CopyState::Durable;
-                let will = match part {
-                    _ if known => AGAIN,
-                    Part::Manifest if found.manifest => UNSEEN,
-                    Part::Bytes if found.bytes == Some(record.size) => ONLY_LOADED,
-                    Part::Table if found.table => ONLY_LOADED,
-                    _ => AGAIN,
-                };
-                report(Finding::bad(What::Object, Path::new(&key), format!("{}: {problem}", of.name()), will));
+pub fn check<'a>(
+    state: &'a State,
+    objects: &'a dyn Objects,
+    report: &'a mut OnFinding<'_>,
+    moved: &'a mut dyn FnMut(u64),
+) -> LocalBoxFuture<'a, io::Result<GlobalSummary>> {
+    Box::pin(async move {
+        let cluster = state.cluster.ok_or_else(|| io::Error::other("the node has never been in a cluster"))?;
+        let mark = read(objects, MARK, MARK_BYTES_MAX)
+            .await?
+            .ok_or_else(|| io::Error::other(format!("there is no {MARK}")))?;
+        let tier = mark::read(&mark).map_err(|e| io::Error::other(format!("{MARK}: {e}")))?;
+        let (url, revision) = (objects.address(), state.revision);
+        let mut summary = GlobalSummary { url, revision, ..GlobalSummary::default() };
+        // A restored cluster also refers to objects that its predecessors uploaded.
+        let referred =
+            state.archives.values().flat_map(|archive| archive.objects.values().map(|object| object.cluster));
+        let clusters: BTreeSet<ClusterId> = referred.chain([cluster]).collect();
+        let mut there = BTreeMap::new();
+        for one in &clusters {
+            list(objects, *one, &mut there, report).await?;
+        }
+        summary.manifests =
+            there.iter().filter(|(stem, found)| stem.cluster == cluster && found.manifest).count() as u64;
+        summary.backups = check_backups(objects, cluster, report, moved).await?;
+        for (id, archive) in &state.archives {
+            let Some(segment) = state.segments.get(id) else { continue };
+            for (version, object) in &archive.objects {
+                let Some(record) = segment.versions.get(version).filter(|_| object.tier == tier) else { continue };
+                let stem = object.stem(*id, *version, record.digest);
+                let found = there.remove(&stem).unwrap_or_default();
+                summary.objects += 1;
+                summary.bytes = summary.bytes.saturating_add(record.size);
+                let of = Of { segment, version: *version, record, stem };
+                let wrong = of.check(objects, found, object.published, moved).await?;
+                for (part, problem) in wrong {
+                    let key = stem.key(part).to_string();
+                    let known = object.state != CopyState::Durable;
+                    let will = match part {
+                        _ if known => AGAIN,
+                        Part::Manifest if found.manifest => UNSEEN,
+                        Part::Bytes if found.bytes == Some(record.size) => ONLY_LOADED,
+                        Part::Table if found.table => ONLY_LOADED,
+                        _ => AGAIN,
+                    };
+                    report(Finding::bad(What::Object, Path::new(&key), format!("{}: {problem}", of.name()), will));
+                }
             }
         }
-    }
-    for (stem, found) in there {
-        let part = if found.bytes.is_some() {
-            Part::Bytes
-        } else if found.manifest {
-            Part::Manifest
-        } else {
-            Part::Table
-        };
-        let key = stem.key(part).to_string();
-        let (problem, will) = if stem.cluster != cluster {
-            ("it belongs to another cluster, and this cluster does not refer to it", NEVER)
-        } else {
-            match state.object_standing(stem.segment, stem.version, stem.object) {
-                Standing::Ended => ("it is no longer referenced", SOON),
-                _ => ("nothing refers to it", LATER),
-            }
-        };
-        report(Finding::note(What::Object, Path::new(&key), problem, will));
-    }
-    let others = objects.folders().await.map_err(io::Error::other)?;
-    for other in others.iter().filter(|name| name.parse().map_or(true, |id| !clusters.contains(&id))) {
-        report(Finding::note(What::Object, Path::new(other), "it does not belong to this cluster", NEVER));
-    }
-    Ok(summary)
+        for (stem, found) in there {
+            let part = if found.bytes.is_some() {
+                Part::Bytes
+            } else if found.manifest {
+                Part::Manifest
+            } else {
+                Part::Table
+            };
+            let key = stem.key(part).to_string();
+            let (problem, will) = if stem.cluster != cluster {
+                ("it belongs to another cluster, and this cluster does not refer to it", NEVER)
+            } else {
+                match state.object_standing(stem.segment, stem.version, stem.object) {
+                    Standing::Ended => ("it is no longer referenced", SOON),
+                    _ => ("nothing refers to it", LATER),
+                }
+            };
+            report(Finding::note(What::Object, Path::new(&key), problem, will));
+        }
+        let others = objects.folders().await.map_err(io::Error::other)?;
+        for other in others.iter().filter(|name| name.parse().map_or(true, |id| !clusters.contains(&id))) {
+            report(Finding::note(What::Object, Path::new(other), "it does not belong to this cluster", NEVER));
+        }
+        Ok(summary)
+    })
 }
 
 /// Adds a cluster's objects to `there`, and reports unrecognised keys.

@@ -12,6 +12,7 @@ use cairn_store::crash_point;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable};
 use cairn_store::disk::{OpenCopy, Toc};
 use cairn_store::id::CopyId;
+use futures::future::BoxFuture;
 
 use super::{GlobalError, GlobalStorage, call, is_there};
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits, ReadAt};
@@ -64,19 +65,21 @@ const PRESENCE_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(5));
 ///
 /// # Errors
 /// See [`GlobalError`]. The sweep removes any partial object.
-pub async fn deposit(
-    global: &GlobalStorage,
+pub fn deposit<'a>(
+    global: &'a GlobalStorage,
     copy: CopyId,
     limits: PayloadLimits,
-    meter: &Arc<Meter>,
-) -> Result<ObjectReceipt, GlobalError> {
-    for _ in 1..TRIES {
-        match deposit_once(global, copy, limits, meter).await {
-            Err(GlobalError::Silent | GlobalError::Store(ObjectError::Failed(_))) => {}
-            done => return done,
+    meter: &'a Arc<Meter>,
+) -> BoxFuture<'a, Result<ObjectReceipt, GlobalError>> {
+    Box::pin(async move {
+        for _ in 1..TRIES {
+            match deposit_once(global, copy, limits, meter).await {
+                Err(GlobalError::Silent | GlobalError::Store(ObjectError::Failed(_))) => {}
+                done => return done,
+            }
         }
-    }
-    deposit_once(global, copy, limits, meter).await
+        deposit_once(global, copy, limits, meter).await
+    })
 }
 
 async fn deposit_once(

@@ -21,7 +21,7 @@ use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 
 use self::judge::Judge;
 use super::members::status::voters;
@@ -185,16 +185,18 @@ fn summarise<'a>(what: &str, mut messages: impl Iterator<Item = &'a String>, wit
 }
 
 /// Assesses the applications and prepares the survey of the segments periodically, until the node stops.
-pub async fn monitor(core: Arc<Core>) {
-    while !core.stop.is_set() {
-        let members = u32::try_from(core.now().state.members.len()).unwrap_or(u32::MAX);
-        core.env.clock.sleep(INTERVAL_MIN.max(INTERVAL_PER_MEMBER * members)).await;
-        if !core.now().state.applications.is_empty() {
-            let has_quorum = core.cluster.read(core.env.clock.now() + REPLY_TIMEOUT).await.is_ok();
-            assess(&core, has_quorum).await;
+pub fn monitor(core: Arc<Core>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        while !core.stop.is_set() {
+            let members = u32::try_from(core.now().state.members.len()).unwrap_or(u32::MAX);
+            core.env.clock.sleep(INTERVAL_MIN.max(INTERVAL_PER_MEMBER * members)).await;
+            if !core.now().state.applications.is_empty() {
+                let has_quorum = core.cluster.read(core.env.clock.now() + REPLY_TIMEOUT).await.is_ok();
+                assess(&core, has_quorum).await;
+            }
+            if survey::prepare(&core).await.is_err() {
+                return;
+            }
         }
-        if survey::prepare(&core).await.is_err() {
-            return;
-        }
-    }
+    })
 }

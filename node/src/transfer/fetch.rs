@@ -27,6 +27,7 @@ use cairn_store::node::Role;
 use cairn_store::plan::source::{Holder, rank};
 use cairn_store::segment::{CopyState, Receipt, Segment, Standing, Version, VersionRecord};
 use cairn_store::time::LogTime;
+use futures::future::BoxFuture;
 
 use crate::env::PayloadLimits;
 use crate::env::catalogue::Held;
@@ -120,39 +121,47 @@ impl Fetch<'_> {
     ///
     /// # Errors
     /// No source has a good copy or delivered it in time, or the local disk is full or has failed.
-    pub async fn obtain(&self, deadline: Duration, meter: &Arc<Meter>) -> Result<Obtained, Error> {
-        let record = self.record;
-        meter.expect(record.size);
-        let (local, replaces) = match self.from {
-            Sources::Any | Sources::Direct => self.local(meter).await,
-            Sources::Global => (None, false),
-        };
-        if let Some(Held { copy, until, .. }) = local {
-            // An unreferenced copy is as good as a new one until its receipt expires.
-            let receipt = Receipt { copy, node: self.transfers.cluster.me(), until };
-            let receipt = Some(receipt).filter(|_| !record.refers_to(copy));
-            let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
-            return Ok(Obtained { copy, receipt, sources, replaces });
-        }
-        let Self { request, version, limits, .. } = *self;
-        let wanted =
-            Wanted { request, segment: self.segment.id, version, size: record.size, digest: record.digest, limits };
-        let mut failed = BTreeMap::new();
-        if let Some(obtained) = Box::pin(self.take_patch(wanted, &mut failed, meter)).await? {
-            return Ok(Obtained { replaces, ..obtained });
-        }
-        let (sharers, parts): (Vec<_>, Vec<_>) = self.shares().into_iter().filter(|_| failed.is_empty()).unzip();
-        let incoming =
-            Incoming::new(self.transfers, wanted, &parts, self.from != Sources::Global, meter.clone()).await;
-        let obtained = match self.take_from_any(&incoming, &sharers, failed, replaces, deadline).await {
-            Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
-            Err(e) => Err(e),
-        };
-        let obtained = obtained.map(|obtained| Obtained { replaces, ..obtained });
-        if obtained.is_err() {
-            incoming.discard().await;
-        }
-        obtained
+    pub fn obtain<'a>(&'a self, deadline: Duration, meter: &'a Arc<Meter>) -> BoxFuture<'a, Result<Obtained, Error>> {
+        Box::pin(async move {
+            let record = self.record;
+            meter.expect(record.size);
+            let (local, replaces) = match self.from {
+                Sources::Any | Sources::Direct => self.local(meter).await,
+                Sources::Global => (None, false),
+            };
+            if let Some(Held { copy, until, .. }) = local {
+                // An unreferenced copy is as good as a new one until its receipt expires.
+                let receipt = Receipt { copy, node: self.transfers.cluster.me(), until };
+                let receipt = Some(receipt).filter(|_| !record.refers_to(copy));
+                let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
+                return Ok(Obtained { copy, receipt, sources, replaces });
+            }
+            let Self { request, version, limits, .. } = *self;
+            let wanted = Wanted {
+                request,
+                segment: self.segment.id,
+                version,
+                size: record.size,
+                digest: record.digest,
+                limits,
+            };
+            let mut failed = BTreeMap::new();
+            if let Some(obtained) = Box::pin(self.take_patch(wanted, &mut failed, meter)).await? {
+                return Ok(Obtained { replaces, ..obtained });
+            }
+            let (sharers, parts): (Vec<_>, Vec<_>) = self.shares().into_iter().filter(|_| failed.is_empty()).unzip();
+            let incoming =
+                Incoming::new(self.transfers, wanted, &parts, self.from != Sources::Global, meter.clone()).await;
+            let obtained = match self.take_from_any(&incoming, &sharers, failed, replaces, deadline).await {
+                Ok(sources) => meter.while_ticking(&self.transfers.env, self.publish(&incoming, sources)).await,
+                Err(e) => Err(e),
+            };
+            let obtained = obtained.map(|obtained| Obtained { replaces, ..obtained });
+            if obtained.is_err() {
+                incoming.discard().await;
+            }
+            obtained
+        })
     }
 
     /// Registers a new local copy with the cluster, and renews the receipt if it expired during a long transfer. A

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_client_agent::driver::{self, Orders};
 use cairn_client_agent::machine::Order;
 use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -21,11 +22,13 @@ const RESTART_MS_MAX: u64 = 5_000;
 struct Signals(mpsc::UnboundedReceiver<Order>);
 
 impl Orders for Signals {
-    async fn next(&mut self) -> Order {
-        match self.0.recv().await {
-            Some(order) => order,
-            None => std::future::pending().await,
-        }
+    fn next(&mut self) -> LocalBoxFuture<'_, Order> {
+        Box::pin(async move {
+            match self.0.recv().await {
+                Some(order) => order,
+                None => std::future::pending().await,
+            }
+        })
     }
 }
 

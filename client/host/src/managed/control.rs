@@ -22,6 +22,7 @@ use cairn_client_protocol::backoff::Backoff;
 use cairn_client_requests::connection::Client;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
+use futures::future::LocalBoxFuture;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
@@ -115,25 +116,27 @@ impl Control {
 }
 
 impl Orders for Control {
-    async fn next(&mut self) -> Order {
-        loop {
-            tokio::select! {
-                order = self.signals.next() => match order {
-                    Order::End(_) if self.is_ending => return Order::Cancel,
-                    order => {
-                        self.is_ending |= matches!(order, Order::End(_));
-                        return order;
-                    }
-                },
-                Ok(()) = self.orders.changed() => {
-                    let Sent { number, order } = *self.orders.borrow_and_update();
-                    self.taken = number;
-                    if let Some(order) = order {
-                        return order;
+    fn next(&mut self) -> LocalBoxFuture<'_, Order> {
+        Box::pin(async move {
+            loop {
+                tokio::select! {
+                    order = self.signals.next() => match order {
+                        Order::End(_) if self.is_ending => return Order::Cancel,
+                        order => {
+                            self.is_ending |= matches!(order, Order::End(_));
+                            return order;
+                        }
+                    },
+                    Ok(()) = self.orders.changed() => {
+                        let Sent { number, order } = *self.orders.borrow_and_update();
+                        self.taken = number;
+                        if let Some(order) = order {
+                            return order;
+                        }
                     }
                 }
             }
-        }
+        })
     }
 
     fn observe(&mut self, machine: &Machine) {

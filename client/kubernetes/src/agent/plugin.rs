@@ -15,6 +15,7 @@ use cairn_client_agent::machine::{Event, Here, Note, Order, Topic};
 use cairn_client_guard::messages::socket_at_stdin;
 use cairn_client_protocol::status_file::Stage;
 use cairn_store::node::NodeName;
+use futures::future::LocalBoxFuture;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
@@ -208,12 +209,14 @@ impl Plugin {
 struct Departure(Option<watch::Receiver<Progress>>);
 
 impl Orders for Departure {
-    async fn next(&mut self) -> Order {
-        let Some(progress) = &mut self.0 else { return pending().await };
-        // The sender outlives the machine.
-        let _ = progress.wait_for(Progress::may_end).await;
-        self.0 = None;
-        Order::End(Signal::TERM.as_raw())
+    fn next(&mut self) -> LocalBoxFuture<'_, Order> {
+        Box::pin(async move {
+            let Some(progress) = &mut self.0 else { return pending().await };
+            // The sender outlives the machine.
+            let _ = progress.wait_for(Progress::may_end).await;
+            self.0 = None;
+            Order::End(Signal::TERM.as_raw())
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use cairn_client_files::tree::Owner;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::codec::PATIENCE_MAX;
 use cairn_store::id::{ClusterId, RequestId};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use super::dial::{CONNECT_MAX, Connect, DialError, SocketConnect, unreached};
@@ -237,19 +237,28 @@ impl Client {
     }
 
     /// Connects within `limit`. A resident client also checks the node's cluster.
-    pub(super) async fn open(&self, endpoint: &str, limit: Duration) -> Result<Session, DialError> {
-        let begun = Instant::now();
-        let session = Session::open(&self.connect, endpoint, limit).await?;
-        if self.is_resident() {
-            let cluster =
-                session.hello(limit.saturating_sub(begun.elapsed())).await.ok_or(DialError::Timeout(limit))?.cluster;
-            if self.residence().is_some_and(|mut residence| !residence.accept(endpoint, cluster)) {
-                return Err(DialError::Connect(io::Error::other(format!(
-                    "it belongs to another cluster, {cluster}"
-                ))));
+    pub(super) fn open<'a>(
+        &'a self,
+        endpoint: &'a str,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<Session, DialError>> {
+        Box::pin(async move {
+            let begun = Instant::now();
+            let session = Session::open(&self.connect, endpoint, limit).await?;
+            if self.is_resident() {
+                let cluster = session
+                    .hello(limit.saturating_sub(begun.elapsed()))
+                    .await
+                    .ok_or(DialError::Timeout(limit))?
+                    .cluster;
+                if self.residence().is_some_and(|mut residence| !residence.accept(endpoint, cluster)) {
+                    return Err(DialError::Connect(io::Error::other(format!(
+                        "it belongs to another cluster, {cluster}"
+                    ))));
+                }
             }
-        }
-        Ok(session)
+            Ok(session)
+        })
     }
 
     pub(crate) fn notify(&self, contact: Contact<'_>) {
@@ -304,8 +313,6 @@ pub(crate) fn shortened(span: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures::future::BoxFuture;
 
     use super::*;
     use crate::connection::dial::Stream;

@@ -184,25 +184,29 @@ impl Client {
     }
 
     /// Returns the failure of an attempt that got no reply. Abandons the connection unless it is merely busy.
-    async fn broken(&self, session: &Session, limit: Duration, error: RpcError) -> Failure {
-        let endpoint = &session.endpoint;
-        let failure = match error {
-            // The node has not started the request because the connection has too many, or has dropped a long listing
-            // because the key has too many unsent replies. The kind cannot be matched: tarpc writes `WouldBlock` as a
-            // signed number and reads it as an unsigned one.
-            RpcError::Server(error) => {
-                return Failure::unreached(Error::unavailable(format!("{endpoint} is busy: {}", error.detail)));
+    fn broken<'a>(&'a self, session: &'a Session, limit: Duration, error: RpcError) -> BoxFuture<'a, Failure> {
+        Box::pin(async move {
+            let endpoint = &session.endpoint;
+            let failure = match error {
+                // The node has not started the request because the connection has too many, or has dropped a long listing
+                // because the key has too many unsent replies. The kind cannot be matched: tarpc writes `WouldBlock` as a
+                // signed number and reads it as an unsigned one.
+                RpcError::Server(error) => {
+                    return Failure::unreached(Error::unavailable(format!("{endpoint} is busy: {}", error.detail)));
+                }
+                _ if self.is_data_port(endpoint, limit).await => Failure::unreached(self.data_port(endpoint)),
+                RpcError::Send(cause) => {
+                    Failure::unreached(Error::unavailable(format!("cannot send to {endpoint}: {cause}")))
+                }
+                error => {
+                    Failure::unanswered(Error::unavailable(format!("lost the connection to {endpoint}: {error}")))
+                }
+            };
+            if !session.spend_if_split() {
+                self.leave(session);
             }
-            _ if self.is_data_port(endpoint, limit).await => Failure::unreached(self.data_port(endpoint)),
-            RpcError::Send(cause) => {
-                Failure::unreached(Error::unavailable(format!("cannot send to {endpoint}: {cause}")))
-            }
-            error => Failure::unanswered(Error::unavailable(format!("lost the connection to {endpoint}: {error}"))),
-        };
-        if !session.spend_if_split() {
-            self.leave(session);
-        }
-        failure
+            failure
+        })
     }
 
     /// Returns whether an endpoint that has never replied is a node's data port, by sending it a data plane request.

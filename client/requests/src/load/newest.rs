@@ -12,6 +12,7 @@ use cairn_store::digest::{BlockTable, Digest};
 use cairn_store::name::Name;
 use cairn_store::patch::Patch;
 use cairn_store::segment::Kind;
+use futures::future::BoxFuture;
 use rangemap::RangeSet;
 use tokio::time::timeout;
 
@@ -35,15 +36,17 @@ impl Client {
     /// Starts to read a name's newest version. Returns `None` if the node does not have it within this client's
     /// time-out. `output` is left as it is.
     #[doc(hidden)]
-    pub async fn open_newest(&self, name: &Name, output: &InPlace) -> Option<NewestVersion> {
-        let (request, replaced) = (self.new_request(), Replaced::default());
-        let options = LoadOptions { request, ..LoadOptions::new(name.clone()) };
-        let loaded = timeout(self.timeout(), self.load_in_place(options, &replaced, output)).await;
-        let Loaded { kind, copy, size, digest, data, .. } = loaded.ok()?.ok()?;
-        let (wanted, nothing) = (Wanted { request, copy, size, digest }, BlockTable::of(&[]));
-        let (fetch, patch) =
-            ChangeFetch::open(self.connector(), &data, wanted, &nothing, self.timeout()).await.ok()?;
-        Some(NewestVersion { kind, size, digest, fetch, patch })
+    pub fn open_newest<'a>(&'a self, name: &'a Name, output: &'a InPlace) -> BoxFuture<'a, Option<NewestVersion>> {
+        Box::pin(async move {
+            let (request, replaced) = (self.new_request(), Replaced::default());
+            let options = LoadOptions { request, ..LoadOptions::new(name.clone()) };
+            let loaded = timeout(self.timeout(), self.load_in_place(options, &replaced, output)).await;
+            let Loaded { kind, copy, size, digest, data, .. } = loaded.ok()?.ok()?;
+            let (wanted, nothing) = (Wanted { request, copy, size, digest }, BlockTable::of(&[]));
+            let (fetch, patch) =
+                ChangeFetch::open(self.connector(), &data, wanted, &nothing, self.timeout()).await.ok()?;
+            Some(NewestVersion { kind, size, digest, fetch, patch })
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use cairn_store::meta::State;
 use cairn_store::plan::archive::lag::newest_archived;
 use cairn_store::plan::archive::{Rule, waits};
 use cairn_store::segment::Version;
+use futures::future::BoxFuture;
 
 use crate::cluster::planning::backlog;
 use crate::core::Core;
@@ -23,28 +24,30 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 const NAMED_MAX: usize = 100;
 
 /// Waits for this node's uploads, for at most `global.stop_timeout`. The node serves requests meanwhile.
-pub async fn finish_uploads(core: &Core) {
-    if core.global.objects().is_none() {
-        return;
-    }
-    core.global.begin_finishing();
-    let timeout = core.limits.archive_at_stop;
-    let rounds = async {
-        for _ in 0..ROUNDS {
-            // Without a quorum, the node's own state is the best that it has.
-            let _ = core.cluster.read(core.env.clock.now() + READ_TIMEOUT).await;
-            let targets: BTreeMap<_, _> = pending(core, core.now().state).await.into_iter().collect();
-            if targets.is_empty() {
-                return;
-            }
-            tracing::info!(names = targets.len(), ?timeout, "finishing the uploads to global storage");
-            core.global.wait_for_first_check().await;
-            while core.global.reached().is_ok() && !has_reached(core, &targets).await {
-                core.env.clock.sleep(CHECK_INTERVAL).await;
-            }
+pub fn finish_uploads(core: &Core) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        if core.global.objects().is_none() {
+            return;
         }
-    };
-    core.env.timeout(timeout, rounds).await;
+        core.global.begin_finishing();
+        let timeout = core.limits.archive_at_stop;
+        let rounds = async {
+            for _ in 0..ROUNDS {
+                // Without a quorum, the node's own state is the best that it has.
+                let _ = core.cluster.read(core.env.clock.now() + READ_TIMEOUT).await;
+                let targets: BTreeMap<_, _> = pending(core, core.now().state).await.into_iter().collect();
+                if targets.is_empty() {
+                    return;
+                }
+                tracing::info!(names = targets.len(), ?timeout, "finishing the uploads to global storage");
+                core.global.wait_for_first_check().await;
+                while core.global.reached().is_ok() && !has_reached(core, &targets).await {
+                    core.env.clock.sleep(CHECK_INTERVAL).await;
+                }
+            }
+        };
+        core.env.timeout(timeout, rounds).await;
+    })
 }
 
 /// Logs the versions that this node leaves without an upload.
