@@ -9,13 +9,13 @@ metadata=$(cargo metadata --format-version 1 --no-deps --locked)
 # An absolute path, because tests run Cargo in other directories.
 CARGO_TARGET_DIR=$(jq -r .target_directory <<< "$metadata")
 # Everything is built once, and one unit for each crate is then the least work.
-export CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_CODEGEN_UNITS=1
-programs=$CARGO_TARGET_DIR/debug
-# The flags for the test binaries that a plain `cargo test` leaves out.
+export CARGO_TARGET_DIR CARGO_INCREMENTAL=0 CARGO_PROFILE_OPTIMISED_CODEGEN_UNITS=1
+programs=$CARGO_TARGET_DIR/optimised
+# The flags for the test binaries that `cargo test-all` leaves out.
 mapfile -t slow < <(jq -r '.packages[].targets[] | select(.kind == ["test"] and (.test | not)) | "--test=" + .name' <<< "$metadata")
 
 # `slow_tests ARGUMENT…` runs those binaries with these arguments.
-slow_tests() { cargo test --workspace --locked --no-fail-fast "${slow[@]}" -- "$@"; }
+slow_tests() { cargo test-all --locked --no-fail-fast "${slow[@]}" -- "$@"; }
 
 # Prepares for `start`, `finish` and `step`, and prints their summary at the exit.
 begin_steps() {

@@ -29,7 +29,7 @@ seconds() {
 }
 fresh_seed() { echo $(($(od -An -N4 -tu4 /dev/urandom))); }
 # `build PROGRAM…` uses the features of `cargo test --workspace`, so that nothing is built twice.
-build() { build_in test "$@"; }
+build() { build_in optimised "$@"; }
 build_in() {
     local names=("${@:2}")
     cargo build --quiet --locked --workspace --profile "$1" --features cairn-sim/crash-points "${names[@]/#/--bin=}"
@@ -53,7 +53,7 @@ part install 'each way to install Cairn with cargo' "$manifests client/src/facad
 part_install() { tests/cargo-install.sh; }
 
 part scenarios '[COUNT] four seeds of each scenario, and of the test of determinism' "$simulated"
-part_scenarios() { CAIRN_TEST_SEEDS=${1:-4} cargo test --workspace --locked --test scenarios --test determinism; }
+part_scenarios() { CAIRN_TEST_SEEDS=${1:-4} cargo test-all --locked --test scenarios --test determinism; }
 
 part fixed-seeds '[FROM..TO] 300 simulation runs, in which every kind of call must succeed' "$simulated"
 part_fixed-seeds() { simulate "${1:-1..301}"; }
@@ -126,7 +126,7 @@ part_losses() {
 }
 
 part s3 'global storage on two S3 servers' \
-    'node/src/global node/src/background/global node/src/env node/src/transfer tests/src/bin/s3d tests/src/store tests/tests/global' \
+    'node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
     'global::s3 global::seaweed::'
 
 part http 'the status page in a browser, Prometheus, and a load balancer' \
@@ -160,7 +160,7 @@ part_kubernetes() {
 part lab '[CASE…] every case in that cluster, with optimised programs' ''
 part_lab() {
     need_all_programs
-    cargo build --quiet --release --locked --bins --features cairn-client/kubernetes
+    cargo build --quiet --release --locked --bins -p cairn-node -p cairn-client --features cairn-client/kubernetes
     tests/kubernetes/run "$CARGO_TARGET_DIR/release" "$@"
 }
 

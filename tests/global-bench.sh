@@ -18,7 +18,7 @@ need cc gcc
 need rclone rclone
 need jq jq
 cargo build --release -q -p cairn-client -p cairn-node --bins
-cargo build --release -q -p cairn-tests --bin s3d
+cargo build --release -q -p cairn-s3d
 target=$(cargo metadata --format-version 1 --no-deps | jq -r .target_directory)/release
 dir=$(mktemp -d)
 trap 'kill $server $dev 2>/dev/null || true; wait; rm -rf "$dir"' EXIT

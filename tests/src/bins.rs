@@ -7,6 +7,9 @@ use std::sync::{Once, OnceLock};
 /// Cargo feature that enables crash points in a debug build.
 pub const CRASH_POINTS: &str = "cairn-sim/crash-points";
 
+/// The Cargo profile of the programs, also for unoptimised tests. A test in a release build uses release programs.
+pub const PROFILE: &str = "optimised";
+
 /// The variable that names a directory with `cairn` and `cairnd`, which the tests then use instead of building them.
 pub const FOLDER_VARIABLE: &str = "CAIRN_TEST_BINARIES";
 
@@ -35,14 +38,12 @@ pub fn example(name: &str) -> PathBuf {
     build_once(&BUILT, &["--examples"]).join("examples").join(name)
 }
 
-/// Ensures that `cairnd` has crash points. A release build has none, so this builds and selects the debug
-/// executables.
+/// Ensures that `cairnd` has crash points. A release build has none, so this builds and selects those of [`PROFILE`].
 pub fn with_crash_points() {
     let own = own_folder();
     if is_release(&own) {
-        let debug = own.parent().unwrap_or(&own).join("debug");
         compile(false, &[PROGRAMS, &["--examples"]].concat());
-        take_from(&debug);
+        take_from(&own.with_file_name(PROFILE));
     }
 }
 
@@ -58,10 +59,10 @@ pub fn folder() -> PathBuf {
 
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// Builds `cairn` and `cairnd` for a single test or for `soak`. Under `cargo test --workspace` they are already up to
+/// Builds `cairn` and `cairnd` for a single test or for `soak`. Under `cargo test-all` they are already up to
 /// date.
 fn build() -> PathBuf {
-    let folder = own_folder();
+    let folder = built_folder();
     compile(is_release(&folder), PROGRAMS);
     folder
 }
@@ -69,14 +70,20 @@ fn build() -> PathBuf {
 /// Builds further `targets` beside the programs, unless those are from elsewhere. Returns their directory.
 fn build_once(built: &Once, targets: &[&str]) -> PathBuf {
     let folder = folder();
-    if folder == own_folder() {
+    if folder == built_folder() {
         built.call_once(|| compile(is_release(&folder), targets));
     }
     folder
 }
 
+/// Returns the directory into which the programs are built.
+fn built_folder() -> PathBuf {
+    let own = own_folder();
+    if is_release(&own) { own } else { own.with_file_name(PROFILE) }
+}
+
 /// Returns the output directory of the current Cargo profile.
-fn own_folder() -> PathBuf {
+pub fn own_folder() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this executable is known");
     let folder = own.parent().expect("the executable has a parent directory");
     // Executables are in the profile's directory, and tests are in its `deps` subdirectory.
@@ -89,7 +96,7 @@ fn compile(release: bool, targets: &[&str]) {
     build.args(["build", "--workspace", "--quiet", "--locked"]).args(targets);
     // Use the same features as `cargo test --workspace`, so that nothing is built twice.
     build.args(["--features", CRASH_POINTS]);
-    build.args(["--profile", if release { "release" } else { "test" }]);
+    build.args(["--profile", if release { "release" } else { PROFILE }]);
     forget_package(&mut build);
     let status = build.current_dir(env!("CARGO_MANIFEST_DIR")).status().expect("cargo runs");
     assert!(status.success(), "cannot build the executables");

@@ -14,7 +14,7 @@
 //! - [`files`]: realistic input, such as SQLite databases and random files;
 //! - [`site`]: a cluster with individually controlled nodes, as soaks need it; [`chance`]: seeded random numbers;
 //! - [`shared`]: one cluster for several test functions; [`savers`]: applications that save in a loop;
-//! - [`skip`]: reports tests that cannot run on this machine; [`tied`]: daemons that exit with the test process;
+//! - [`skipped`]: reports tests that cannot run on this machine; [`tied`]: daemons that exit with the test process;
 //! - [`terminal`]: runs a command on a terminal; [`killed`]: kills a command at each step;
 //! - [`walk`]: runs the commands in a document;
 //! - [`wait`]: waits for a condition instead of a fixed time.
@@ -46,14 +46,13 @@ pub mod run;
 pub mod savers;
 pub mod shared;
 pub mod site;
-pub mod skip;
 pub mod store;
 pub mod terminal;
 pub mod tied;
 pub mod wait;
 pub mod walk;
 
+pub use cairn_skip::skipped;
 pub use cluster::{Cluster, NodeProcess};
 pub use run::Run;
 pub use shared::Shared;
-pub use skip::skipped;

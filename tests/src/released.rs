@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use cairn_store::level::Level;
 use serde_json::Value;
 
-use crate::skip::skipped;
+use crate::skipped;
 
 /// A release that later ones stay compatible with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

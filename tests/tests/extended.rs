@@ -1,7 +1,7 @@
-//! The tests with real processes that are slow or need other people's programs. A plain `cargo test` leaves them out.
+//! The tests with real processes that are slow or need other people's programs. A plain `cargo test-all` leaves them out.
 //! `.ci/run` runs all that `.ci/parts.sh` does not give to a part of `.ci/long`.
 //!
-//! `cargo test --workspace --test extended programs::` runs one file.
+//! `cargo test-all --test extended programs::` runs one file.
 
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 

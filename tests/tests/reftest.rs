@@ -118,7 +118,7 @@ fn run_seeds(kind: Kind, mode: Mode, launcher: &Launcher<'_>, first: u64) {
     let mut versions = 0;
     for seed in first.. {
         let replay = format!(
-            "{SEED_VARIABLE}={seed} {MODE_VARIABLE}={} cargo test --workspace --test extended {}",
+            "{SEED_VARIABLE}={seed} {MODE_VARIABLE}={} cargo test-all --test extended {}",
             mode.name,
             test_name()
         );

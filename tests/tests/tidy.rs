@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate and the crates that it may import.
-const EDGES: [(&str, &[&str]); 8] = [
+const EDGES: [(&str, &[&str]); 10] = [
     ("store", &[]),
     ("client", &["store"]),
     ("node", &["store", "client"]),
@@ -15,6 +15,8 @@ const EDGES: [(&str, &[&str]); 8] = [
     ("soak", &["store", "client", "sim", "tests"]),
     ("parsers", &["store", "client", "node"]),
     ("fuzz", &["parsers"]),
+    ("s3d", &[]),
+    ("smoke", &["tests"]),
 ];
 
 /// The crates below `client`. Each may import `store`, and those before it.
@@ -99,7 +101,7 @@ fn root() -> PathBuf {
 /// Returns the directory of a crate.
 fn folder(name: &str) -> PathBuf {
     match name {
-        "parsers" | "fuzz" | "soak" => root().join("tests").join(name),
+        "parsers" | "fuzz" | "s3d" | "smoke" | "soak" => root().join("tests").join(name),
         _ => root().join(name),
     }
 }
@@ -378,18 +380,29 @@ fn only_the_feature_kubernetes_compiles_the_dependencies_of_the_driver() {
     assert!(dependencies(&["-p", "cairn-client", "--features", "kubernetes"]).contains("prost"));
 }
 
+#[test]
+fn readme_tests_reuse_the_build_of_the_demo() {
+    let [demo, tests] =
+        ["normal,build", "normal,build,dev"].map(|edges| tree(&["-e", edges, "--format", "{p} [{f}]"]));
+    // The demo does not build `cairn`.
+    let rebuilt: Vec<_> = demo.difference(&tests).filter(|line| !line.starts_with("cairn-client ")).collect();
+    assert!(rebuilt.is_empty(), "the tests add features to {rebuilt:?}: add those to tests/smoke/Cargo.toml");
+}
+
 /// Returns the crates that a normal build of these packages compiles.
 fn dependencies(packages: &[&str]) -> BTreeSet<String> {
+    let lines = tree(&[&["-e", "normal,build"], packages].concat());
+    lines.iter().filter_map(|line| Some(line.split_once(' ')?.0.into())).collect()
+}
+
+/// Returns the lines of `cargo tree`.
+fn tree(flags: &[&str]) -> BTreeSet<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut tree = std::process::Command::new(cargo);
-    tree.args(["tree", "--locked", "--offline", "-e", "normal,build", "--prefix", "none"]).args(packages);
+    tree.args(["tree", "--locked", "--prefix", "none"]).args(flags);
     let output = tree.current_dir(root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout)
-        .unwrap()
-        .lines()
-        .filter_map(|line| Some(line.split_once(' ')?.0.into()))
-        .collect()
+    String::from_utf8(output.stdout).unwrap().lines().map(|line| line.trim_end_matches(" (*)").into()).collect()
 }
 
 #[test]
@@ -442,8 +455,7 @@ fn nothing_is_unsafe_or_unfinished() {
 
 #[test]
 fn source_files_are_small_and_have_a_module_comment() {
-    // The fuzz targets are one-liners.
-    let crates = EDGES.iter().filter(|(name, _)| *name != "fuzz").map(|(name, _)| folder(name));
+    let crates = EDGES.iter().map(|(name, _)| folder(name)).filter(|dir| dir.join("src").exists());
     for dir in crates.chain(CLIENT_PARTS.map(|part| folder("client").join(part))) {
         for path in sources(&dir.join("src")).into_iter().filter(|path| !is_test(path)) {
             let text = fs::read_to_string(&path).unwrap();

@@ -21,13 +21,12 @@ struct Machine {
 }
 
 impl Machine {
-    #[allow(clippy::print_stderr, reason = "a skipped test says so")]
     fn new() -> Option<Self> {
         let dir = TempDir::new().unwrap();
         let data = dir.path().join("data");
         fs::create_dir(&data).unwrap();
         if !rustix::process::geteuid().is_root() || chown(&data, Some(USER), Some(USER)).is_err() {
-            eprintln!("skipped: only root can act as another user");
+            cairn_skip::skipped("only root can act as another user");
             return None;
         }
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();

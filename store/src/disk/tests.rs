@@ -254,7 +254,7 @@ fn forget_cached_evicts_a_copy_from_the_page_cache() {
     };
     match is_cached() {
         Ok(1) => {}
-        result => return eprintln!("skipped: this file system does not report cached pages: {result:?}"),
+        result => return cairn_skip::skipped(format!("this file system does not report cached pages: {result:?}")),
     }
     opened.forget_cached();
     assert_eq!(is_cached(), Err(Errno::AGAIN));

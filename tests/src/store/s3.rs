@@ -79,7 +79,7 @@ impl S3 {
         variables("guessed")
     }
 
-    /// Injects `faults` from the next request on. `tests/src/bin/s3d/faults.rs` describes the fields.
+    /// Injects `faults` from the next request on. `tests/s3d/src/faults.rs` describes the fields.
     pub fn faults(&self, faults: Value) {
         let (new, path) = (self.dir.path().join("faults.new"), self.dir.path().join(FAULTS));
         std::fs::write(&new, faults.to_string()).expect("the faults can be written");

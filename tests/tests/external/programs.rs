@@ -3,7 +3,7 @@
 //! Each file in `programs/` describes one program: its command line, how a client adds the records 1, 2, 3…, and how
 //! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`.
 //!
-//! `CAIRN_TEST_CUTS=200 cargo test --workspace --test extended programs::cuts_` recovers 200 cuts of each database
+//! `CAIRN_TEST_CUTS=200 cargo test-all --test extended programs::cuts_` recovers 200 cuts of each database
 //! instead of 3.
 
 mod etcd;

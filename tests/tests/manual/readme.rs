@@ -1,6 +1,6 @@
 //! Runs the README's walkthrough verbatim.
 
-use cairn_tests::bins::{self, CRASH_POINTS};
+use cairn_tests::bins::{self, CRASH_POINTS, PROFILE};
 use cairn_tests::walk;
 
 #[test]
@@ -8,7 +8,8 @@ fn readme_walkthrough_runs_as_written() {
     let readme = include_str!("../../../README.md");
     let section = readme.split("\n## ").find(|section| section.starts_with("Save and load")).expect("the section");
     // Use the same profile and features as the other tests, to avoid building the programs twice.
-    let cargo = format!("cargo() {{ command cargo \"$@\" --workspace --profile test --features {CRASH_POINTS}; }}");
+    let flags = format!("--workspace --bin cairn --bin cairnd --profile {PROFILE} --features {CRASH_POINTS}");
+    let cargo = format!("cargo() {{ command cargo \"$@\" {flags}; }}");
     let script = format!("{cargo}\ntrap 'kill %1 2>/dev/null; wait' EXIT\n{}", walk::blocks(section, 4));
     // `CARGO_TARGET_DIR` may name another directory.
     let script = script.replace("$PWD/target/debug", bins::folder().to_str().unwrap());

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use cairn_tests::Run;
-use cairn_tests::skip::skipped;
+use cairn_tests::skipped;
 use cairn_tests::wait::until;
 
 use super::{Machine, SYNC, until_logged};

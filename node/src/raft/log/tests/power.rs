@@ -2,8 +2,9 @@
 //! Needs root.
 
 use std::ffi::OsStr;
-use std::io::Write as _;
 use std::process::Command;
+
+use cairn_skip::skipped;
 
 use super::*;
 
@@ -22,11 +23,8 @@ impl Image {
         let made = tool("mkfs.ext4", [OsStr::new("-q"), image.file.as_os_str()])
             .and_then(|()| tool("xfs_io", ["-V"]))
             .and_then(|()| image.mount());
-        made.map_err(|why| {
-            // The test harness would hide the output of `eprintln!` for a passing test.
-            writeln!(io::stderr(), "SKIPPED: no file system to shut down (needs root, e2fsprogs, xfsprogs): {why}")
-        })
-        .ok()?;
+        made.map_err(|why| skipped(format!("no file system to shut down (needs root, e2fsprogs, xfsprogs): {why}")))
+            .ok()?;
         Some(image)
     }
 
