@@ -111,8 +111,7 @@ impl Api {
     }
 
     fn new(server: &str, authority: &[u8], token_file: PathBuf) -> Result<Self, Error> {
-        // An error means that it is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        cairn_client_protocol::tls::install_for_https();
         let http = reqwest::Client::builder()
             .tls_certs_only(Certificate::from_pem_bundle(authority).map_err(Error::failed)?)
             .user_agent(concat!("cairn/", env!("CARGO_PKG_VERSION")))

@@ -46,8 +46,18 @@ const SEND_BUFFER_BYTES: usize = 256 << 10;
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let cipher_suites =
         vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256, ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
-    Arc::new(CryptoProvider { cipher_suites, kx_groups: vec![ring::kx_group::X25519], ..ring::default_provider() })
+    Arc::new(CryptoProvider { cipher_suites, kx_groups: vec![ring::kx_group::X25519], ..ring_provider() })
 });
+
+#[allow(deprecated, reason = "`ring` lacks post-quantum algorithms, as docs/trust.md says")]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+/// Lets this process's HTTPS clients use the same library of ciphers, unless they already have one.
+pub fn install_for_https() {
+    let _ = ring_provider().install_default();
+}
 
 /// A secret that is ready to sign handshakes, and its public key. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -277,8 +277,7 @@ fn is_yes(value: &str) -> bool {
 }
 
 fn client() -> ClientOptions {
-    // Fails if a provider is already installed, and any provider will do.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    cairn_client_protocol::tls::install_for_https();
     ClientOptions::new().with_connect_timeout(CONNECT_MAX).with_timeout(REQUEST_MAX).with_http1_only()
 }
 
