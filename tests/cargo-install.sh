@@ -20,7 +20,9 @@ readme_block() {
 for locked in --locked ""; do
     step "cargo install --git URL $locked cairn-node cairn-client"
     rm -rf installed
-    cargo install --quiet --debug --root installed --git "$url" --rev "$commit" $locked cairn-node cairn-client
+    PATH=$PATH:$work/installed/bin cargo install --debug --root "$work/installed" --git "$url" --rev "$commit" $locked \
+        cairn-node cairn-client 2> log || { cat log; exit 1; }
+    if grep -A 8 ^warning log; then exit 1; fi
     [ "$(ls installed/bin)" = $'cairn\ncairnd' ]
     installed/bin/cairnd -o json demo | grep '"identical": *true'
 done

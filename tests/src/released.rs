@@ -66,7 +66,7 @@ impl Release {
         let folder = std::env::var_os("CAIRN_RELEASED").map(PathBuf::from);
         let found = folder.map(|folder| folder.join(self.version).join(name)).filter(|program| program.exists());
         if found.is_none() {
-            skipped(format!("CAIRN_RELEASED does not name a directory with the executables of {}", self.version));
+            skipped(format!("CAIRN_RELEASED lacks the programs of {}: run tests/build-releases.sh", self.version));
         }
         found
     }
