@@ -200,11 +200,16 @@ mod tests {
     #[test]
     fn container_is_frozen_with_its_pod_and_dies_while_frozen() {
         let hierarchies = ["", "unified", "freezer"].map(|name| Path::new("/sys/fs/cgroup").join(name));
-        for hierarchy in hierarchies.iter().filter(|hierarchy| hierarchy.join("cgroup.procs").exists()) {
+        let mounted: Vec<_> =
+            hierarchies.iter().filter(|hierarchy| hierarchy.join("cgroup.procs").exists()).collect();
+        if mounted.is_empty() {
+            cairn_skip::skipped("no cgroups are mounted");
+        }
+        for hierarchy in mounted {
             let path = hierarchy.join(format!("cairn-test-{}", uuid::Uuid::now_v7()));
             let container = path.join("container");
             if fs::create_dir_all(&container).is_err() {
-                eprintln!("skipped: cannot create a cgroup in {}", hierarchy.display());
+                cairn_skip::skipped(format!("cannot create a cgroup in {}", hierarchy.display()));
                 continue;
             }
             let pod = Cgroup { pids: path.clone(), path, is_unified: is_unified(hierarchy) };

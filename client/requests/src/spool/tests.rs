@@ -192,9 +192,8 @@ fn private_file_is_not_moved_by_a_user_outside_the_group_of_the_spool() {
     let world = World::new();
     let path = world.file(b"state");
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-    // Only root can give the spool to a foreign group.
     if chown(world.spool.dir(), None, Some(54321)).is_err() {
-        return;
+        return cairn_skip::skipped("only root can give the spool to a foreign group");
     }
     let unprivileged = std::thread::spawn(move || {
         let sets = CapabilitySets { effective: CapabilitySet::empty(), ..capabilities(None).unwrap() };

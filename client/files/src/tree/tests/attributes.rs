@@ -1,7 +1,6 @@
 //! Tests of owners, extended attributes and access control lists.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::os::unix::fs::lchown;
 
 use rustix::fs::{Uid, XattrFlags, getxattr, setxattr};
@@ -17,7 +16,7 @@ const DEFAULT: &str = "system.posix_acl_default";
 /// Returns `is_met`, and reports the test as skipped if it is false.
 fn needs(what: &str, is_met: bool) -> bool {
     if !is_met {
-        writeln!(std::io::stderr(), "SKIPPED: needs {what}").unwrap();
+        cairn_skip::skipped(format!("needs {what}"));
     }
     is_met
 }
