@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::mem::ManuallyDrop;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
+
+use tokio::net::TcpSocket;
 
 /// Time-out of every wait.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,10 +38,18 @@ pub(crate) fn refused(output: &Output, exit: i32, words: &[&str]) {
     }
 }
 
-/// Writes a configuration with three ports that were free a moment ago.
+/// Reserves a free port until this process exits. The socket does not listen, so a node can bind the port beside it.
+/// A listener would block the port even after its drop, while a child of another thread has yet to execute its program.
+fn reserve_address() -> SocketAddr {
+    let socket = ManuallyDrop::new(TcpSocket::new_v4().unwrap());
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.local_addr().unwrap()
+}
+
+/// Writes a configuration with three reserved ports.
 pub(crate) fn config(dir: &Path, more: &str) -> PathBuf {
-    let held: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let address: Vec<String> = held.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
+    let address = [(); 3].map(|()| reserve_address());
     let file = dir.join("c.toml");
     let text = format!(
         "[node]\nname = \"n1\"\ndir = \"data\"\n{more}\n[listen]\nrpc = \"{}\"\ndata = \"{}\"\nhttp = \"{}\"\n",
@@ -115,7 +126,7 @@ impl Running {
         let mut running = Self(command.stderr(fs::File::create(log).unwrap()).stdout(Stdio::null()).spawn().unwrap());
         wait_until("the start", || {
             assert!(running.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(log).unwrap());
-            socket.exists() && fs::read_to_string(log).unwrap().contains("ready")
+            socket.exists() && fs::read_to_string(log).unwrap().split([' ', '"']).any(|word| word == "ready")
         });
         running
     }
