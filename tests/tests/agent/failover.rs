@@ -356,8 +356,9 @@ fn failed_save_never_stops_the_command() {
     let aside = state.with_extension("aside");
     fs::rename(&state, &aside).unwrap();
     agent.signal(Signal::CONT);
-    let failed = agent.until("save_failed");
-    assert!(failed["message"].as_str().unwrap().contains("is gone"), "{failed}");
+    // A save that was in progress fails first, at the step that it had reached.
+    let mut failures = std::iter::repeat_with(|| agent.until("save_failed")).take(2);
+    assert!(failures.any(|failed| failed["message"].as_str().unwrap().contains("is gone")));
     fs::rename(&aside, &state).unwrap();
     rustix::process::kill_process(command, Signal::CONT).unwrap();
     agent.until("saved");

@@ -26,11 +26,15 @@ fn load(cluster: &Cluster, version: &str) -> String {
 #[test]
 fn partial_state_of_a_killed_command_is_not_saved() {
     let cluster = Cluster::start(1, 0);
-    let script = r#"echo whole > "$CAIRN_STATE"; echo ready
-        trap 'echo half > "$CAIRN_STATE"; sleep 1000; echo end >> "$CAIRN_STATE"' TERM
+    let script = r#"trap 'echo half > "$CAIRN_STATE"; sleep 1000; echo end >> "$CAIRN_STATE"' TERM
+        echo whole > "$CAIRN_STATE"; echo ready
         while :; do sleep 0.05; done"#;
-    let (mut agent, path) = start(&cluster, &["--grace", "500ms"], script);
-    agent.until("saved");
+    let path = cluster.scratch().join("state");
+    fs::write(&path, "whole\n").unwrap();
+    // A periodic save that began just before the signal would find a closed file, and save it.
+    let flags = ["--every", "never", "--replicas", "0", "--grace", "500ms"];
+    let agent = Agent::start(cluster.command("n1", words("app", &path, &flags, script)));
+    agent.until_output("ready");
     agent.signal(Signal::TERM);
     let ended = agent.end().expect(1);
     assert!(ended.error()["message"].as_str().unwrap().contains("may be half written"), "{ended:?}");
