@@ -14,8 +14,8 @@
 //! The [driver](super::driver) passes each [`Event`] and the current time to [`Machine::handle`], and executes the
 //! [`Action`]s that it returns. The machine has no IO, clock or randomness.
 //!
-//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `abandoning`, `leaving`: one phase each.
-//!   No phase imports another. `turn`: which agent claims first. `up`: the running command.
+//! - `standby`, `claimed`, `expecting`, `running`, `saving`, `executing`, `abandoning`, `leaving`, `lost`: one phase
+//!   each. No phase imports another. `turn`: which agent claims first. `up`: the running command.
 //! - `transition`: the value with which a phase names its successor. `phase` starts that phase.
 //! - `context`: the time, settings and actions of one event. `own`: the state of one ownership. `memory`: the state
 //!   that outlives it.
@@ -40,6 +40,7 @@ mod expecting;
 mod fall_back;
 mod health;
 mod leaving;
+mod lost;
 mod mark;
 mod memory;
 mod observed;

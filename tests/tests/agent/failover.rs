@@ -139,6 +139,22 @@ fn command_is_stopped_in_time_without_a_quorum() {
 }
 
 #[test]
+fn owner_without_standby_saves_after_an_outage_before_a_standby_starts() {
+    let mut cluster = Cluster::start(3, 0);
+    let mut owner = start(&cluster, "n1", &["--every", "never"], COUNTER);
+    owner.until_output("begins at ");
+    let mut standby = start(&cluster, "n2", &STANDBY, COUNTER);
+    standby.until("standing_by");
+    cluster.kill("n2");
+    cluster.kill("n3");
+    let last = owner.until_output("ends at ");
+    owner.until("lost");
+    cluster.revive("n2");
+    owner.end().expect(5);
+    assert_eq!(parse_start(&standby.until_output("begins at "))[0].to_string(), last);
+}
+
+#[test]
 fn agent_exits_on_sigterm_while_it_stops_its_command() {
     let cluster = Cluster::start(3, 0);
     let script = counter_ignoring_sigterm();
@@ -194,6 +210,7 @@ fn suspended_guard_does_not_keep_the_command_alive() {
     cluster.kill("n3");
     until_gone(command);
     agent.until("lost");
+    agent.signal(Signal::TERM);
     let ended = agent.end().expect(5);
     assert!(ended.stderr.contains("the guard process missed the deadline"), "{ended:?}");
 }

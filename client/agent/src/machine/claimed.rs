@@ -51,6 +51,20 @@ impl Claimed {
         Self::with(context, own, here)
     }
 
+    /// Skips this phase for an agent that has claimed the name only to save its own files before its `exit`.
+    pub(super) fn only_save(
+        context: &mut Context<'_>,
+        epoch: Epoch,
+        head: Option<Version>,
+        here: Here,
+        exit: Exit,
+    ) -> Next<Self> {
+        let mut own = Own::start(context, epoch, head);
+        let here = recognise(context, &mut own.saves, here);
+        adopt(context, &mut own.saves, here);
+        Next::save(own, LastSave::AfterOutage(last_goal(here), exit))
+    }
+
     /// Starts again from `head` or from newer local state, after an operator's task.
     pub(super) fn resume(context: &mut Context<'_>, mut own: Own, head: Option<Version>, here: Here) -> Next<Self> {
         *own.saves = Saves::new(head, Good::new(context), context.settings.every);
@@ -58,14 +72,7 @@ impl Claimed {
     }
 
     fn with(context: &mut Context<'_>, mut own: Own, here: Here) -> Next<Self> {
-        if let Here::Ours { doubtful, is_edited } = here {
-            own.saves.set_crashed(doubtful);
-            // Under a cluster manager, no run would ever end this pin.
-            own.saves.good.inherit(own.saves.version.filter(|_| !context.settings.managed));
-            if let Some(head) = own.saves.version.filter(|_| is_edited) {
-                own.saves.good.expect_edit(head);
-            }
-        }
+        adopt(context, &mut own.saves, here);
         Self::new(context, own, here).prepare(context)
     }
 
@@ -171,10 +178,9 @@ impl Claimed {
     /// Releases the name before the command has started. State that is newer than the newest version is saved first.
     fn leave(self, order: Order) -> Next<Self> {
         match (order, self.here) {
-            (Order::End(_), Here::Ours { doubtful: Some(_), .. }) => {
-                Next::save(self.own, LastSave::Exit(Goal::Killed, Exit::Done))
+            (Order::End(_), Here::Ours { .. }) => {
+                Next::save(self.own, LastSave::Exit(last_goal(self.here), Exit::Done))
             }
-            (Order::End(_), Here::Ours { .. }) => Next::save(self.own, LastSave::Exit(Goal::Finished, Exit::Done)),
             (Order::End(_), _) => Next::leave(Departure::Exit(Exit::Done)),
             (_, Here::Ours { .. }) => Next::save(self.own, LastSave::Demote),
             _ => Next::leave(Departure::Standby),
@@ -215,6 +221,23 @@ impl Claimed {
                 Next::lost(self.own.epoch, "it could not be renewed in time", false)
             }
             _ => Next::Stay(self),
+        }
+    }
+}
+
+/// Returns the goal of a last save of files on which no command has run since the claim.
+fn last_goal(here: Here) -> Goal {
+    if matches!(here, Here::Ours { doubtful: Some(_), .. }) { Goal::Killed } else { Goal::Finished }
+}
+
+/// Prepares the saves for this agent's own files, if the path has them.
+fn adopt(context: &Context<'_>, saves: &mut Saves, here: Here) {
+    if let Here::Ours { doubtful, is_edited } = here {
+        saves.set_crashed(doubtful);
+        // Under a cluster manager, no run would ever end this pin.
+        saves.good.inherit(saves.version.filter(|_| !context.settings.managed));
+        if let Some(head) = saves.version.filter(|_| is_edited) {
+            saves.good.expect_edit(head);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Leaving: the name is being released, or was lost.
 
-use cairn_client_protocol::api::{Code, Error};
 use cairn_store::segment::Epoch;
 
 use super::action::{Action, Exit, Topic};
@@ -20,12 +19,6 @@ enum After {
     /// Wait for the demotion. The application is still running, and the cluster manager must stop it first.
     Demotion,
     Exit(Exit),
-    /// Exit after a lost lease. The name's current owner determines the error code.
-    Explain {
-        epoch: Epoch,
-        message: String,
-        hint: &'static str,
-    },
 }
 
 impl Leaving {
@@ -53,17 +46,12 @@ impl Leaving {
         if (context.settings.standby || context.settings.managed) && !asked {
             return Next::Enter(Transition::Standby);
         }
-        let hint = match asked {
-            true => "check the path for unsaved changes, which exist only there",
-            false => "use --standby to wait for the next takeover; the command was stopped",
-        };
-        context.act(Action::Look { wait: false, path: false });
-        Next::Stay(Self(After::Explain { epoch, message, hint }))
+        Next::Enter(Transition::Lost { epoch, message, asked })
     }
 
     /// Returns whether the agent exits afterwards.
     pub(super) fn is_exiting(&self) -> bool {
-        matches!(self.0, After::Exit(_) | After::Explain { .. })
+        matches!(self.0, After::Exit(_))
     }
 
     /// Returns whether the ownership was lost, and the cluster manager has yet to demote the agent.
@@ -73,18 +61,6 @@ impl Leaving {
 
     pub(super) fn handle(self, context: &mut Context<'_>, event: Event) -> Next<Self> {
         match (self.0, event) {
-            (After::Explain { epoch, message, hint }, Event::Seen(seen, _)) => {
-                let error = match seen {
-                    None => Error::new(Code::NotFound, message),
-                    Some(seen) if seen.epoch != epoch || seen.owner.is_none() => Error::new(Code::Conflict, message),
-                    // The cluster was unreachable, and is reachable again.
-                    Some(_) => Error::unavailable(message),
-                };
-                Next::exit(Exit::Fault(error.hint(hint).into()))
-            }
-            (After::Explain { message, hint, .. }, Event::Failed(_)) => {
-                Next::exit(Exit::Fault(Error::unavailable(message).hint(hint).into()))
-            }
             (After::Demotion, Event::Order(Order::Demote)) => Next::Enter(Transition::Standby),
             (After::Demotion, Event::Order(Order::End(_))) => Next::exit(Exit::Done),
             (After::Standby, Event::Order(Order::End(_))) => Next::Stay(Self(After::Exit(Exit::Done))),

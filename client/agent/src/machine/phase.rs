@@ -15,6 +15,7 @@ use super::event::{Event, Order};
 use super::executing::Executing;
 use super::expecting::Expecting;
 use super::leaving::Leaving;
+use super::lost::Lost;
 use super::mark::Mark;
 use super::memory::Memory;
 use super::observed::Observed;
@@ -53,6 +54,7 @@ enum Phase {
     Abandoning(Abandoning),
     /// The name is being released, or was lost.
     Leaving(Leaving),
+    Lost(Lost),
     /// The agent has exited.
     Done,
 }
@@ -105,6 +107,7 @@ impl Machine {
             Phase::Running(running) => running.wake_at(),
             Phase::Saving(saving) => saving.wake_at(),
             Phase::Executing(executing) => executing.wake_at(),
+            Phase::Lost(lost) => lost.wake_at(),
             Phase::Abandoning(_) | Phase::Leaving(_) | Phase::Done => None,
         }
     }
@@ -117,7 +120,7 @@ impl Machine {
             Phase::Running(running) if running.is_stopping() => "stopping",
             Phase::Abandoning(_) => "stopping",
             Phase::Running(_) | Phase::Expecting(_) => "running",
-            Phase::Saving(_) | Phase::Executing(_) | Phase::Leaving(_) => "saving",
+            Phase::Saving(_) | Phase::Executing(_) | Phase::Leaving(_) | Phase::Lost(_) => "saving",
             Phase::Done => "done",
         }
     }
@@ -128,7 +131,7 @@ impl Machine {
             Phase::Running(running) => running.is_exiting(),
             Phase::Saving(saving) => saving.is_exiting(),
             Phase::Leaving(leaving) => leaving.is_exiting(),
-            Phase::Abandoning(_) | Phase::Done => true,
+            Phase::Abandoning(_) | Phase::Lost(_) | Phase::Done => true,
             Phase::Standby(_) | Phase::Claimed(_) | Phase::Expecting(_) | Phase::Executing(_) => false,
         }
     }
@@ -160,7 +163,7 @@ impl Machine {
             Phase::Expecting(expecting) if expecting.is_leaving() => Role::Demoting,
             Phase::Expecting(_) | Phase::Running(_) => Role::Promoted,
             Phase::Leaving(leaving) if leaving.awaits_demotion() => Role::Lost,
-            Phase::Saving(_) | Phase::Abandoning(_) | Phase::Leaving(_) => Role::Demoting,
+            Phase::Saving(_) | Phase::Abandoning(_) | Phase::Leaving(_) | Phase::Lost(_) => Role::Demoting,
         }
     }
 
@@ -181,7 +184,8 @@ impl Machine {
     pub fn observed(&self) -> Observed {
         let is_returning = match &self.phase {
             Phase::Standby(standby) => standby.is_returning(),
-            Phase::Running(running) => self.settings.standby && running.is_losing_lease(),
+            Phase::Running(running) => running.is_losing_lease(),
+            Phase::Lost(lost) => lost.is_returning(),
             _ => false,
         };
         Observed { is_managed: self.settings.managed, is_returning, is_exiting: self.is_exiting(), ..self.observed }
@@ -211,6 +215,7 @@ impl Phase {
                 Self::resolve(abandoning.handle(context, &event), context, Self::Abandoning)
             }
             Self::Leaving(leaving) => Self::resolve(leaving.handle(context, event), context, Self::Leaving),
+            Self::Lost(lost) => Self::resolve(lost.handle(context, event), context, Self::Lost),
             Self::Done => Self::Done,
         }
     }
@@ -238,6 +243,9 @@ impl Phase {
                 Self::resolve(Claimed::resume(context, own, head, here), context, Self::Claimed)
             }
             Transition::Restarted(own) => Self::resolve(Claimed::restart(context, own), context, Self::Claimed),
+            Transition::Reclaimed { epoch, head, here, exit } => {
+                Self::resolve(Claimed::only_save(context, epoch, head, here, exit), context, Self::Claimed)
+            }
             Transition::Executing(own, task) => Self::Executing(Executing::start(context, own, task)),
             Transition::Expecting => Self::Expecting(Expecting::start(context)),
             Transition::Running(own) => Self::running(Running::start(context, own)),
@@ -245,6 +253,7 @@ impl Phase {
             Transition::Leaving(departure) => {
                 Self::resolve(Leaving::start(context, departure), context, Self::Leaving)
             }
+            Transition::Lost { epoch, message, asked } => Self::Lost(Lost::start(context, epoch, message, asked)),
             Transition::Done(exit) => {
                 context.act(Action::Exit(exit));
                 Self::Done

@@ -56,15 +56,15 @@ impl Saving {
         let demoted = matches!(last_save, LastSave::Demote);
         let gave_up = matches!(last_save, LastSave::GiveUp(_));
         let task = if let LastSave::Task(_, task) = last_save { Some(task) } else { None };
+        if matches!(last_save, LastSave::Exit(..) | LastSave::Demote) {
+            context.report(OwnerReport::Stopped);
+        }
         let (goal, exit) = match last_save {
-            LastSave::Exit(goal, exit) => (goal, exit),
+            LastSave::Exit(goal, exit) | LastSave::AfterOutage(goal, exit) => (goal, exit),
             LastSave::GiveUp(exit) => (Goal::Killed, exit),
             LastSave::Demote => (Goal::Finished, Exit::Done),
             LastSave::Task(goal, _) => (goal, Exit::Done),
         };
-        if task.is_none() && !gave_up {
-            context.report(OwnerReport::Stopped);
-        }
         own.saves.begin(context, goal);
         let until = context.now + context.settings.last_save;
         Self {
@@ -248,6 +248,7 @@ impl Saving {
             Exit::Failed { code, message, .. } => {
                 Exit::Failed { code, message: format!("{message}; {unsaved}"), hint }
             }
+            Exit::Fault(Fault::Request(error)) => Exit::Fault(error.hint(format!("{unsaved}; {hint}")).into()),
             fault @ Exit::Fault(_) => fault,
         };
         depart(exit)

@@ -35,12 +35,25 @@ pub(super) enum Transition {
     },
     /// Like `Resumed`, from the state at the path and without a request to the node.
     Restarted(Own),
+    /// Like `Claimed`, only to save the state at the path before this exit.
+    Reclaimed {
+        epoch: Epoch,
+        head: Option<Version>,
+        here: Here,
+        exit: Exit,
+    },
     /// An operator's task, or the reason to decline it.
     Executing(Own, Result<Task, String>),
     Expecting,
     Running(Own),
     Saving(Own, LastSave),
     Leaving(Departure),
+    /// The exit after a lost lease. See [`Departure::Lost`].
+    Lost {
+        epoch: Epoch,
+        message: String,
+        asked: bool,
+    },
     Done(Exit),
 }
 
@@ -49,6 +62,8 @@ pub(super) enum Transition {
 pub(super) enum LastSave {
     /// The agent is exiting, with this result if the save succeeds.
     Exit(Goal, Exit),
+    /// Like `Exit`, after the loss of the lease has stopped the command. That is no stop on purpose.
+    AfterOutage(Goal, Exit),
     /// The command has failed too often, and the agent exits with this result.
     GiveUp(Exit),
     /// A cluster manager has demoted the agent.

@@ -121,7 +121,7 @@ fn fsync_waits_until_the_quorum_or_the_local_node_is_back() {
 #[test]
 fn fsync_does_not_succeed_when_the_lease_expires() {
     let Some((cluster, machine)) = Machine::apart(2) else { return };
-    let agent = machine.start(&cluster, &["--sync"]);
+    let agent = machine.start(&cluster, &["--sync", "--timeout", "10s"]);
     machine.execute(&agent, "printf one > data; sync data");
     cluster.signal("n1", Signal::STOP);
     machine.begin(&format!("trap '' TERM; {WRITE}"));
