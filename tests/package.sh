@@ -146,20 +146,37 @@ state_is_mounted_on_the_host() {
     exits 1 grep fuse.cairn /proc/mounts
 }
 
+state_with_another_path_in_the_unit_is_mounted_on_the_host() {
+    install -d -o cairn-run /srv/bound
+    sed 's|STATE=.*|STATE=/mnt/state/|' /etc/cairn/run/app/mounted.env > /etc/cairn/run/app/bound.env
+    install -D -m 0644 /dev/stdin /etc/systemd/system/cairn-run@app-bound.service.d/bind.conf \
+        <<< $'[Service]\nBindPaths=/srv/bound:/mnt'
+    systemctl daemon-reload
+    systemctl start cairn-run@app-bound
+    eventually has_whole_cut app/bound
+    grep '/srv/bound/state fuse.cairn' /proc/mounts
+    systemctl stop cairn-run@app-bound
+    exits 1 systemctl is-failed cairn-run@app-bound
+    exits 1 grep fuse.cairn /proc/mounts
+}
+
 host_sees_the_mount_with_and_without_the_drop_in() {
     [ -c /dev/fuse ] || mknod -m 0666 /dev/fuse c 10 229
     sed 's/app-logs/app-mounted/; s/--replicas/--capture mount &/' /etc/cairn/run/app/logs.env > /etc/cairn/run/app/mounted.env
     state_is_mounted_on_the_host
+    state_with_another_path_in_the_unit_is_mounted_on_the_host
     install -D -m 0644 -t /etc/systemd/system/cairn-run@app-mounted.service.d /usr/share/cairn/mount.conf
     systemctl daemon-reload
     state_is_mounted_on_the_host
 }
 
 drop_in_mounts_a_state_that_only_the_unit_sees() {
-    sed -i 's|STATE=.*|STATE=/tmp/state/|' /etc/cairn/run/app/mounted.env
+    sed -i 's|STATE=.*|STATE=/mnt/state/|' /etc/cairn/run/app/mounted.env
+    echo TemporaryFileSystem=/mnt:mode=1777 >> /etc/systemd/system/cairn-run@app-mounted.service.d/mount.conf
+    systemctl daemon-reload
     systemctl start cairn-run@app-mounted
     eventually grep fuse.cairn "/proc/$(pid_of cairn-run@app-mounted)/mounts"
-    eventually journalctl --grep 'may not see the mount.*another path'
+    eventually journalctl --grep 'may not see the mount.*no path on the host'
     systemctl stop cairn-run@app-mounted
     exits 1 systemctl is-failed cairn-run@app-mounted
     rm -r /etc/systemd/system/cairn-run@app-mounted.service.d

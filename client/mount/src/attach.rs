@@ -59,7 +59,7 @@ impl Attachment {
         let Some(service) = service() else { return Self::mount_here(path, below) };
         Self::mount_by_service(service, below).or_else(|error| {
             let reason = format!("cairn-mount.socket has failed: {}", Cause(&error));
-            let hint = "give the directory to the agent's user, keep it at the same path as on the host, and run \
+            let hint = "give the directory to the agent's user, keep it on a file system of the host, and run \
                         `modprobe fuse`";
             let mounted = Self::mount_here(path, below).map_err(|_| refusal(path, &reason).hint(hint))?;
             tracing::warn!("other processes may not see the mount at {}, because {reason}", path.display());

@@ -39,7 +39,7 @@ pub(super) fn at(path: &Path) -> Option<(Entry, File)> {
 }
 
 fn recognise(mount: proc::Mount) -> Option<Entry> {
-    let proc::Mount { id, device: (0, connection), point, kind, source, options } = mount else { return None };
+    let proc::Mount { id, device: (0, connection), point, kind, source, options, .. } = mount else { return None };
     let user = options.split(',').find_map(|option| option.strip_prefix("user_id="))?.parse().ok()?;
     (kind == TYPE).then_some(Entry { id, connection, point, source, user })
 }
@@ -53,6 +53,7 @@ mod tests {
         let mount = |kind: &str| proc::Mount {
             id: 51,
             device: (0, 45),
+            root: "/".into(),
             point: "/a".into(),
             kind: kind.into(),
             source: TYPE.into(),
