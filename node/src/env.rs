@@ -57,6 +57,8 @@ pub struct Env {
     pub catalogue: Arc<dyn Catalogue>,
     /// The object store behind global storage. `None` if the node has none.
     pub objects: Option<Arc<dyn Objects>>,
+    /// The random id of the running kernel, which the containers of one host share. `None` if it is hidden.
+    pub boot_id: Option<uuid::Uuid>,
 }
 
 type AnyResult = Box<dyn Any + Send>;

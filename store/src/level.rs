@@ -47,6 +47,8 @@ impl Level {
     pub const ROLLBACK_RIGHTS: Self = Self(4);
     /// The level from which the removal of a segment can depend on its newest version.
     pub const CONDITIONAL_REMOVAL: Self = Self(5);
+    /// The level from which members report the kernel that they run on.
+    pub const BOOT_IDS: Self = Self(5);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(5);
 

@@ -10,6 +10,7 @@ use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::time::WallTime;
+use uuid::Uuid;
 
 use crate::raft::rpc::MemberStatus;
 use crate::support::together::Together;
@@ -61,6 +62,8 @@ pub(crate) struct MemberReport {
     pub(crate) requested: Duration,
     /// The member's wall clock. Its agents' times are compared only with this one, so clocks need not agree.
     pub(crate) clock: WallTime,
+    /// See [`Env::boot_id`](crate::env::Env::boot_id).
+    pub(crate) boot_id: Option<Uuid>,
     pub(crate) release: String,
     pub(crate) free_bytes: Option<u64>,
     pub(crate) agents: Vec<AgentStatus>,
@@ -77,6 +80,7 @@ impl MemberReport {
         Self {
             requested,
             clock: status.clock,
+            boot_id: None,
             release: status.release.chars().filter(char::is_ascii_graphic).take(RELEASE_CHARS_MAX).collect(),
             free_bytes: status.free_bytes,
             moved_aside: agents.iter().filter_map(moved_aside).collect(),

@@ -13,6 +13,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Receipt, Version};
 use cairn_store::time::{LogTime, WallTime};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::message::{AppendReply, AppendRequest, TransferRefusal, TransferRequest, VoteReply, VoteRequest};
 use super::types::LogId;
@@ -100,6 +101,8 @@ pub trait Peer {
     ) -> Result<Progress<Loaded>, cairn_client_protocol::api::Error>;
     /// To any node: reports on itself and on the agents of its machine. Since level 4.
     async fn member_status() -> MemberStatus;
+    /// Like `member_status`, with the boot id of its kernel. Since level 5.
+    async fn machine_status() -> (MemberStatus, Option<Uuid>);
 }
 
 /// The facts about a member that change too often for the log.

@@ -22,6 +22,7 @@ use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::node::Role;
 use futures::future::{BoxFuture, join_all};
+use uuid::Uuid;
 
 use self::judge::Judge;
 use super::members::status::voters;
@@ -91,7 +92,9 @@ pub(super) async fn assess(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment
         let judged = core.env.blocking(move || {
             let state = node.now().state;
             let mut reports = before.reports.clone();
-            reports.extend(statuses.iter().map(|(id, status)| (*id, Arc::new(MemberReport::new(status, asked)))));
+            for (id, (status, boot_id)) in statuses {
+                reports.insert(id, Arc::new(MemberReport { boot_id, ..MemberReport::new(&status, asked) }));
+            }
             reports.retain(|id, _| state.members.contains_key(id));
             Arc::new(judge_of(&node, &state, &reports, has_quorum).assess(&before))
         });
@@ -120,16 +123,23 @@ fn judge_of<'a>(
     }
 }
 
-/// Returns the status of this node, and of each member that is up and replies.
-async fn gather(core: &Core) -> Vec<(NodeId, MemberStatus)> {
+/// Returns the status and the boot id of this node, and of each member that is up and replies.
+async fn gather(core: &Core) -> Vec<(NodeId, (MemberStatus, Option<Uuid>))> {
     let state = core.now().state;
     let is_asked = |id: &NodeId| *id != core.me() && state.is_up(*id) && state.level >= Level::APPLICATIONS;
     let others: Vec<NodeId> = state.members.keys().copied().filter(is_asked).collect();
+    let has_boot_ids = state.level >= Level::BOOT_IDS;
     let asked = others.into_iter().map(|id| async move {
-        let ask = |peer: rpc::PeerClient| async move { peer.member_status(rpc::context()).await };
+        let ask = |peer: rpc::PeerClient| async move {
+            if has_boot_ids {
+                peer.machine_status(rpc::context()).await
+            } else {
+                Ok((peer.member_status(rpc::context()).await?, None))
+            }
+        };
         Some((id, core.cluster.links.ask(id, REPLY_TIMEOUT, ask).await.ok()?))
     });
-    join_all(asked).await.into_iter().flatten().chain([(core.me(), own_status(core))]).collect()
+    join_all(asked).await.into_iter().flatten().chain([(core.me(), (own_status(core), core.env.boot_id))]).collect()
 }
 
 pub(super) fn own_status(core: &Core) -> MemberStatus {

@@ -13,6 +13,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use tarpc::context::Context;
+use uuid::Uuid;
 
 use super::{Service, apps};
 use crate::access::admit::Speaker;
@@ -168,6 +169,10 @@ impl Peer for PeerServer {
 
     async fn member_status(self, _: Context) -> MemberStatus {
         apps::own_status(&self.0.core)
+    }
+
+    async fn machine_status(self, _: Context) -> (MemberStatus, Option<Uuid>) {
+        (apps::own_status(&self.0.core), self.0.core.env.boot_id)
     }
 
     async fn runs_agent(self, _: Context, name: Name) -> bool {

@@ -275,6 +275,7 @@ mod tests {
             disk: Arc::new(Disk::create(folder, Incarnation(Uuid::nil())).unwrap()),
             catalogue: Arc::new(SledCatalogue::create(&folder.join("catalogue")).unwrap()),
             objects: None,
+            boot_id: None,
         }
     }
 

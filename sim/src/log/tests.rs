@@ -25,6 +25,7 @@ fn env() -> Env {
         disk: disk.boot(),
         catalogue: Arc::new(MemCatalogue::default()),
         objects: None,
+        boot_id: None,
     }
 }
 

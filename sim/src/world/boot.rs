@@ -75,6 +75,7 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
         disk: machine.disk.boot(),
         catalogue: Arc::new(MemCatalogue::default()),
         objects: machine.has_tier().then(|| Arc::new(objects.open(name)) as Arc<dyn Objects>),
+        boot_id: None,
     };
     let log = MemLog::open(machine.log.clone(), &env, SplitMix::of(seed, &format!("log of {name}"), boot));
     let profile = machine.profile()?;

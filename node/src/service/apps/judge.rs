@@ -134,8 +134,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Returns whether two members are the same or advertise the same host. The nodes of a trial cluster on loopback
-    /// stand for different machines.
+    /// Returns whether two members are the same, advertise the same host, or share a kernel as containers do. The nodes
+    /// of a trial cluster on loopback stand for different machines.
     fn share_machine(&self, one: NodeId, other: NodeId) -> bool {
         let host = |node| {
             let address = &self.state.members.get(&node)?.profile.rpc;
@@ -144,7 +144,9 @@ impl Judge<'_> {
                 host == "localhost" || address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
             (!is_loopback).then_some(host)
         };
-        one == other || host(one).is_some_and(|first| Some(first) == host(other))
+        let boot_id = |node| self.reports.get(&node)?.boot_id;
+        let share_kernel = boot_id(one).is_some() && boot_id(one) == boot_id(other);
+        one == other || host(one).zip(host(other)).is_some_and(|(first, second)| first == second || share_kernel)
     }
 
     fn executors(&self) -> impl Iterator<Item = NodeId> {

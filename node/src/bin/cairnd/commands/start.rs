@@ -120,6 +120,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         disk: Arc::new(Disk::open(folder.disk.dir()).map_err(unusable)?),
         catalogue,
         objects: config.objects()?,
+        boot_id: cairn_store::proc::read("sys/kernel/random/boot_id").ok().and_then(|id| id.parse().ok()),
     };
     let publisher = Publisher::new(config, identity.incarnation);
     publisher.prepare(ring.as_ref());

@@ -27,6 +27,8 @@ struct Scene {
     agents: BTreeMap<u64, AgentStatus>,
     /// A member that has not replied for a minute.
     silent: Option<u64>,
+    /// The boot ids of the three members.
+    kernels: [u128; 3],
     has_quorum: bool,
 }
 
@@ -51,7 +53,7 @@ impl Scene {
         state.names.insert("s1".parse().unwrap(), ID);
         state.leases.insert(ID, Lease::given(LOG_TIME, Duration::from_secs(600)));
         let agents = [(1, agent(Stage::Running)), (2, agent(Stage::Standby))].into();
-        let mut scene = Self { state, agents, silent: None, has_quorum: true };
+        let mut scene = Self { state, agents, silent: None, kernels: [1, 2, 3], has_quorum: true };
         scene.record().agents = [NodeId(1), NodeId(2)].into();
         scene
     }
@@ -80,7 +82,11 @@ impl Scene {
         let report = |id| {
             let agents = self.agents.get(&id).iter().map(|agent| agent.to_json().unwrap()).collect();
             let status = MemberStatus { release: String::new(), free_bytes: None, clock: CLOCK, agents };
-            MemberReport::new(&status, if self.silent == Some(id) { Duration::ZERO } else { now })
+            let boot_id = Some(Uuid::from_u128(self.kernels[id as usize - 1]));
+            MemberReport {
+                boot_id,
+                ..MemberReport::new(&status, if self.silent == Some(id) { Duration::ZERO } else { now })
+            }
         };
         let reports = [1, 2, 3].map(|id| (NodeId(id), Arc::new(report(id)))).into();
         let voters = self.state.members.keys().copied().collect();

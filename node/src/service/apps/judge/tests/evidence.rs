@@ -166,6 +166,18 @@ fn files_that_were_moved_aside_get_a_warning_without_an_agent() {
 }
 
 #[test]
+fn containers_on_one_kernel_are_one_machine() {
+    let mut scene = Scene::new();
+    scene.colocate("pod");
+    Arc::make_mut(scene.state.members.get_mut(&NodeId(2)).unwrap()).profile.rpc = "other-pod:1".into();
+    scene.check_warnings(0, &[], 0);
+    scene.kernels = [1, 1, 3];
+    scene.check_warnings(0, &[FragileQuorum], 0);
+    scene.colocate("127.0.0.1");
+    scene.check_warnings(0, &[], 0);
+}
+
+#[test]
 fn standby_gets_a_warning_if_the_quorum_depends_on_one_machine() {
     let causes: [fn(&mut Scene); 3] = [
         |scene| drop(scene.state.members.remove(&NodeId(3))),
