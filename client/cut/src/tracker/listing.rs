@@ -6,6 +6,7 @@
 
 mod bypass;
 mod node;
+mod unwatched;
 mod write_back;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -99,7 +100,8 @@ impl Listing {
         let notices = self.outside.take_notices();
         changes.has_overflowed |= notices.has_overflowed;
         let traced = self.traced(&changes);
-        self.mark_stale(changes);
+        let own = self.mark_stale(changes);
+        let foreign = self.mark_foreign(&own);
         if self.mark_noticed(&notices) {
             on_unrecorded();
         }
@@ -108,8 +110,10 @@ impl Listing {
         stale.iter().for_each(|path| self.forget(path));
         let read = stale.iter().try_for_each(|path| self.look_up(path)).and_then(|()| self.read_recorded());
         self.report_created(&notices);
+        self.report_listed(&foreign);
         self.check_traces(traced, &notices);
         self.outside.is_before_mount = false;
+        self.outside.is_listed = read.is_ok();
         if read.is_err() {
             self.stale.insert(PathBuf::new());
         }
@@ -131,8 +135,9 @@ impl Listing {
         }
     }
 
-    /// Turns the changes into stale paths.
-    fn mark_stale(&mut self, changes: Changes) {
+    /// Turns the changes into stale paths. Returns those at which the command may have put another entry.
+    fn mark_stale(&mut self, changes: Changes) -> BTreeSet<PathBuf> {
+        let mut own = BTreeSet::new();
         if changes.has_overflowed {
             self.nodes.clear();
             self.stale.insert(PathBuf::new());
@@ -141,6 +146,7 @@ impl Listing {
             let Some(path) = self.path_of(folder).map(|folder| folder.join(name)) else { continue };
             // The times of an inode also change when it loses a name.
             self.recorded.extend(self.inode_at(&path));
+            own.insert(path.clone());
             self.stale.insert(path);
         }
         let is_renamed = |inode, path: &Path| {
@@ -149,6 +155,7 @@ impl Listing {
         let is_unknown =
             |(inode, path): &(_, &PathBuf)| self.inode_at(path).as_ref() != Some(*inode) && !is_renamed(*inode, path);
         for (_, path) in Vec::from_iter(changes.paths.iter().filter(is_unknown)) {
+            own.insert(path.clone());
             self.distrust(path);
         }
         for (inode, bytes) in changes.inodes {
@@ -157,6 +164,7 @@ impl Listing {
             self.revision.bytes.entry(inode).or_default().extend(bytes);
             self.stale.extend(node.paths.first().filter(|_| node.body != Body::Folder).cloned());
         }
+        own
     }
 
     /// Makes the next update read the entry at `path` again, with all its bytes and names. It need not be listed.

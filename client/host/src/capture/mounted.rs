@@ -99,7 +99,7 @@ impl MountedState {
         self.bypasses.recent()
     }
 
-    /// Returns the numbers of the command's operations so far. `None` without `--sync`.
+    /// Returns the numbers of the command's operations. `None` without `--sync`.
     pub(crate) fn totals(&self) -> Option<Totals> {
         let fsyncs = self.fsyncs.as_ref()?.ticket();
         Some(Totals { changes: self.tracker.change_count(), updates: self.tracker.update_count(), fsyncs })
@@ -171,20 +171,21 @@ impl MountedState {
     pub(crate) async fn look(self: &Arc<Self>) -> Look {
         let state = Arc::clone(self);
         let flushed = blocking(move |_| {
-            if let Some(failure) = state.watch_failure() {
-                state.reader.warn(&[failure]);
-                state.audit(usize::MAX);
-            }
+            state.audit_if_unwatched();
             state.flush().inspect_err(|fault| state.reader.warn(&[fault.to_string()]))
         });
         let sure = matches!(flushed.await, Ok(Ok(())));
         Look::new(Print { file: 0, content: self.tracker.change_count(), sure }, Writer::Open)
     }
 
-    /// Returns a warning if only audits can find a bypass. Each look then audits all entries.
-    fn watch_failure(&self) -> Option<String> {
-        let cause = Cause(lock(&self.cuts).listing.as_ref()?.watch_failure()?).to_string();
-        Some(format!("cannot watch the files below the mount (fanotify: {cause}): checking their times instead"))
+    /// Audits all entries if only that can find a bypass.
+    fn audit_if_unwatched(&self) {
+        let failure = || Some(Cause(lock(&self.cuts).listing.as_ref()?.watch_failure()?).to_string());
+        let Some(cause) = failure() else { return };
+        self.reader.warn(&[format!(
+            "cannot watch the files below the mount (fanotify: {cause}): checking all their times before each save"
+        )]);
+        self.audit(usize::MAX);
     }
 
     /// Audits the files below the mount, whatever the interval of the saves is.
@@ -252,6 +253,7 @@ impl MountedState {
         self.check_level(node).await?;
         let (state, _saving) = (Arc::clone(self), self.begin_save());
         let staged = blocking(move |is_cancelled| {
+            state.audit_if_unwatched();
             let (mut cuts, path) = (lock(&state.cuts), state.reader.setup.state.path());
             let staged = match cuts.taken.take() {
                 Some(staged) => staged,

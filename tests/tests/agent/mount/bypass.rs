@@ -6,9 +6,10 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use cairn_tests::Run;
-use cairn_tests::skipped;
+use cairn_tests::agent::Agent;
+use cairn_tests::confined::{can_trace, wrapped};
 use cairn_tests::wait::until;
+use cairn_tests::{Run, skipped};
 
 use super::{Machine, SYNC, until_logged};
 
@@ -50,6 +51,30 @@ fn changes_below_are_in_the_version_of_the_next_fsync_and_fail_health() {
     until_logged(&agent, "below the mount");
     until("health fails", || (health().code != 0).then_some(()));
     machine.stop(agent);
+}
+
+#[test]
+fn changes_below_are_in_the_version_of_the_next_fsync_without_fanotify() {
+    let Some((cluster, machine)) = Machine::shared("unwatched").filter(|_| can_trace()) else { return };
+    let below = Below::open(&machine);
+    let strace = "strace -Df --seccomp-bpf -o /dev/null -e trace=fanotify_init -e inject=fanotify_init:error=ENOSYS";
+    let agent = Agent::start(wrapped(&Vec::from_iter(strace.split(' ')), &machine.command(&cluster, SYNC)));
+    agent.until_output("serving");
+    // A periodic audit reaches only a third of these files.
+    machine.execute(&agent, "mkdir dir many; seq -f many/%04g 1500 | xargs touch; touch dir/gone; sync .");
+    until_logged(&agent, "cannot watch");
+
+    machine.execute(&agent, "mv dir old; touch old/new; mv old dir; mkfifo pipe; sync .; rm dir/new pipe; sync .");
+    assert!(!agent.all().iter().any(|line| line.to_string().contains("another process")));
+
+    for script in ["echo other > dir/other; rm dir/gone", "echo other | tee many/0001 many/0750 many/1500"] {
+        machine.execute(&agent, "mktemp -p dir");
+        below.execute(script);
+        machine.execute(&agent, "sync .");
+        machine.load(&cluster).unwrap();
+        below.execute("diff -r . ../../loaded");
+        until_logged(&agent, "another process writes");
+    }
 }
 
 #[test]

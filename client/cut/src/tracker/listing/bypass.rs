@@ -5,9 +5,10 @@
 //! | the [`Watch`] | changes by system calls | before each cut |
 //! | file leases | files that stay open or mapped | at the mount, and in each audit |
 //! | a [`Trace`] | new times of a file that the program also writes | before each cut |
-//! | file times | the rest | in the audit that reaches the file |
+//! | the names in a changed directory | new, removed and replaced entries | without a watch, before each cut |
+//! | file times | the rest | in the audit that reaches the file; without a watch, before each cut |
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ pub(super) struct Outside {
     failure: Option<io::Error>,
     /// Whether the next scan precedes the mount, so that every writer is another process.
     pub(super) is_before_mount: bool,
+    /// Whether the last update has succeeded, so that the listing has every entry of that moment.
+    pub(super) is_listed: bool,
     /// The files that were reported since the last audit. Their writer may still have them open.
     suspected: HashSet<Inode>,
     /// The files with unexplained times. Unless the next events of the watch explain them, they are mapped.
@@ -140,6 +143,29 @@ impl Listing {
         !noticed.is_empty() || notices.needs_scan || notices.has_overflowed
     }
 
+    /// Without a watch, makes the paths stale at which other processes may have put another entry, and returns them.
+    pub(super) fn mark_foreign(&mut self, own: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
+        if self.outside.failure.is_none() || !self.outside.is_listed {
+            return Vec::new();
+        }
+        let Ok(foreign) = self.unexplained_names(own) else {
+            self.stale.insert(PathBuf::new());
+            return Vec::new();
+        };
+        self.report_listed(&foreign);
+        self.stale.extend(foreign.iter().cloned());
+        foreign
+    }
+
+    /// Reports a bypass for each of `paths` that is listed.
+    pub(super) fn report_listed(&mut self, paths: &[PathBuf]) {
+        for path in paths {
+            if let Some(inode) = self.inode_at(path) {
+                self.outside.report(path, inode);
+            }
+        }
+    }
+
     /// Holds the files that have changed without an event. Only the first store into a mapped page sets the times, but
     /// the watch reports the end of the map.
     fn hold_mapped(&mut self, notices: &Notices) {
@@ -214,14 +240,22 @@ impl Listing {
 
     /// Returns whether the size or the modification time of a listed entry has changed, or `None` if it is gone.
     fn is_rewritten(&self, path: &Path) -> Option<bool> {
-        let listed = self.nodes.get(&self.inode_at(path)?)?.stamp;
-        let now = FileStamp::of(&statat(&self.root, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH).ok()?);
+        let (listed, now) = self.stamps(path)?;
         (now.inode == listed.inode).then_some(now.is_written_since(&listed))
+    }
+
+    /// Returns the stamps that the listing and the disk have for `path`.
+    pub(super) fn stamps(&self, path: &Path) -> Option<(FileStamp, FileStamp)> {
+        let listed = self.nodes.get(&self.inode_at(path)?)?.stamp;
+        let now = statat(&self.root, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH).ok()?;
+        Some((listed, FileStamp::of(&now)))
     }
 
     /// Returns the next `count` entries of a round through all of them.
     pub(crate) fn next_audited(&mut self, count: usize) -> Vec<(PathBuf, Inode)> {
-        let mut entries = self.paths.range(std::mem::take(&mut self.outside.audit_from)..);
+        let from =
+            if count < self.paths.len() { std::mem::take(&mut self.outside.audit_from) } else { PathBuf::new() };
+        let mut entries = self.paths.range(from..);
         let next = entries.by_ref().take(count).map(|(path, inode)| (path.clone(), *inode)).collect();
         self.outside.audit_from = entries.next().map(|(path, _)| path.clone()).unwrap_or_default();
         next
@@ -229,10 +263,13 @@ impl Listing {
 
     /// Compares an entry with the disk. A missing or replaced one is a change of its directory.
     pub(crate) fn audit(&mut self, path: &Path, inode: Inode, is_pending: impl Fn() -> bool) {
-        if self.is_rewritten(path) == Some(true) && !is_pending() {
+        let Some((listed, now)) = self.stamps(path).filter(|(listed, now)| now.inode == listed.inode) else { return };
+        let is_written = now.is_written_since(&listed);
+        // A new change time alone is no proof of a bypass: the command may have renamed the file.
+        if (is_written || now != listed && self.watch_failure().is_some()) && !is_pending() {
             self.distrust(path);
             // The times of a directory also change with its excluded entries.
-            if self.nodes.get(&inode).is_some_and(|node| node.is_file()) {
+            if is_written && self.nodes.get(&inode).is_some_and(|node| node.is_file()) {
                 self.outside.report(path, inode);
                 self.outside.silent.insert(inode);
             }
