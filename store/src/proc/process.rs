@@ -91,7 +91,7 @@ impl Process {
 
     /// Returns its state and its times.
     pub fn stat(&self) -> Option<Stat> {
-        parse_stat(&self.read("stat").ok()?)
+        Stat::parse(&self.read("stat").ok()?)
     }
 
     /// Returns its threads.
@@ -116,7 +116,7 @@ impl Process {
 
     /// Returns its shared maps.
     pub fn shared_maps(&self) -> io::Result<BTreeSet<SharedMap>> {
-        Ok(fs::read(self.path("maps"))?.split(|byte| *byte == b'\n').filter_map(parse_shared_map).collect())
+        Ok(fs::read(self.path("maps"))?.split(|byte| *byte == b'\n').filter_map(SharedMap::parse).collect())
     }
 }
 
@@ -127,34 +127,40 @@ impl fmt::Display for Process {
     }
 }
 
-fn parse_stat(text: &str) -> Option<Stat> {
-    // The second field is the name in parentheses, which can contain any character.
-    let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
-    let at = |position: usize| fields.get(position - 3);
-    let number = |position| at(position)?.parse::<u64>().ok();
-    let time = |position| Some(Duration::from_millis(number(position)?.saturating_mul(TICK_MILLIS)));
-    let state = at(3)?.bytes().next()?;
-    Some(Stat {
-        state,
-        parent: at(4)?.parse().ok()?,
-        // A zombie main thread may still have running threads. A process that is being reaped has no threads.
-        is_alive: number(20)? > u64::from(state == b'Z'),
-        cpu: time(14)? + time(15)?,
-        children_cpu: time(16)? + time(17)?,
-        started_by: time(22)? + Duration::from_millis(TICK_MILLIS),
-    })
+impl Stat {
+    /// Parses the file `stat`.
+    pub fn parse(text: &str) -> Option<Self> {
+        // The second field is the name in parentheses, which can contain any character.
+        let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
+        let at = |position: usize| fields.get(position - 3);
+        let number = |position| at(position)?.parse::<u64>().ok();
+        let time = |position| Some(Duration::from_millis(number(position)?.saturating_mul(TICK_MILLIS)));
+        let state = at(3)?.bytes().next()?;
+        Some(Self {
+            state,
+            parent: at(4)?.parse().ok()?,
+            // A zombie main thread may still have running threads. A process that is being reaped has no threads.
+            is_alive: number(20)? > u64::from(state == b'Z'),
+            cpu: time(14)? + time(15)?,
+            children_cpu: time(16)? + time(17)?,
+            started_by: time(22)? + Duration::from_millis(TICK_MILLIS),
+        })
+    }
 }
 
-fn parse_shared_map(line: &[u8]) -> Option<SharedMap> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let rights = fields.nth(1).filter(|rights| rights.ends_with(b"s"))?;
-    let inode = str::from_utf8(fields.nth(2)?).ok()?.parse().ok()?;
-    let path = line.splitn(2, |byte| *byte == b'/').nth(1).filter(|path| !path.ends_with(b" (deleted)"));
-    Some(SharedMap {
-        inode,
-        is_writable: rights.contains(&b'w'),
-        path: path.map(|path| OsStr::from_bytes(path).into()),
-    })
+impl SharedMap {
+    /// Parses a line of the file `maps`. Returns `None` for a private map.
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(|byte| *byte == b' ');
+        let rights = fields.nth(1).filter(|rights| rights.ends_with(b"s"))?;
+        let inode = str::from_utf8(fields.nth(2)?).ok()?.parse().ok()?;
+        let path = line.splitn(2, |byte| *byte == b'/').nth(1).filter(|path| !path.ends_with(b" (deleted)"));
+        Some(Self {
+            inode,
+            is_writable: rights.contains(&b'w'),
+            path: path.map(|path| OsStr::from_bytes(path).into()),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -162,7 +168,7 @@ mod tests {
     use super::*;
 
     fn stat(start: &str, threads: u32) -> Stat {
-        parse_stat(&format!("{start} 7 7 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 {threads} 0 99")).unwrap()
+        Stat::parse(&format!("{start} 7 7 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 {threads} 0 99")).unwrap()
     }
 
     #[test]
@@ -172,7 +178,7 @@ mod tests {
             stat("7 (a) Z 1) S 5", 1),
             Stat { state: b'S', parent: 5, is_alive: true, cpu, children_cpu, started_by }
         );
-        assert_eq!(parse_stat(""), None);
+        assert_eq!(Stat::parse(""), None);
     }
 
     #[test]
@@ -186,7 +192,7 @@ mod tests {
     fn only_shared_maps_are_found_and_deleted_ones_have_no_path() {
         let parse = |rights: &str, path: &[u8]| {
             let map =
-                parse_shared_map(&[format!("7f00-7f10 {rights} 00000000 fe:00 42     ").as_bytes(), path].concat())?;
+                SharedMap::parse(&[format!("7f00-7f10 {rights} 00000000 fe:00 42     ").as_bytes(), path].concat())?;
             Some((map.inode, map.is_writable, map.path))
         };
         assert_eq!(parse("rw-s", b"/srv/a \xff"), Some((42, true, Some(OsStr::from_bytes(b"srv/a \xff").into()))));

@@ -11,7 +11,7 @@
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
 //! - [`values`]: sizes, durations, times, addresses, paths and secrets;
 //! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
-//! - [`status`]: the status file of a failover agent; [`fanotify`]: the events below its mount;
+//! - [`status`]: the status file of a failover agent; [`fanotify`]: the events below its mount; [`proc`]: other processes;
 //! - [`sqlite`]: the rollback journal and the write-ahead log of a database;
 //! - [`tier`]: keys, manifests and the marker object in global storage;
 //! - [`tree`]: unpacking a directory from a tar stream or an image;
@@ -37,6 +37,7 @@ pub mod key;
 pub mod keyring;
 pub mod log;
 pub mod names;
+pub mod proc;
 pub mod snapshot;
 pub mod sqlite;
 pub mod stack;
@@ -72,7 +73,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 22] = [
+pub const TARGETS: [Target; 23] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -95,6 +96,7 @@ pub const TARGETS: [Target; 22] = [
     Target { name: "values", run: values::run, seeds: values::seeds },
     Target { name: "authority", run: authority::run, seeds: authority::seeds },
     Target { name: "fanotify", run: fanotify::run, seeds: fanotify::seeds },
+    Target { name: "proc", run: proc::run, seeds: proc::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.
