@@ -26,9 +26,10 @@ impl Mount {
     /// Mounts `dir` read-only at `at`.
     pub fn read_only(dir: &Path, at: &Path) -> Option<Self> {
         std::fs::create_dir_all(at).expect("the mount point can be created");
-        let mounted = mount(&["--bind".as_ref(), dir.as_os_str()], at, None)?;
-        mount(&["-o".as_ref(), "remount,bind,ro".as_ref()], at, None).map(std::mem::forget)?;
-        Some(mounted)
+        // A remount at `at` would fail if a process had just opened a file there. A bind mount inherits the flag.
+        let unused = tempfile::tempdir().expect("a temporary directory");
+        let _read_only = mount(&["--bind".as_ref(), "--read-only".as_ref(), dir.as_os_str()], unused.path(), None)?;
+        mount(&["--bind".as_ref(), unused.path().as_os_str()], at, None)
     }
 
     /// Mounts a new XFS file system, which can share space between files.
