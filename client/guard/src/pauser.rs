@@ -126,7 +126,7 @@ impl PausedTime {
         result
     }
 
-    /// Returns the time of all pauses so far, including a current one.
+    /// Returns the total time of all pauses, including a current one.
     pub fn total(&self) -> Duration {
         let (earlier, pause) = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         earlier + pause.map_or(Duration::ZERO, |pause| pause.end.min(Instant::now()) - pause.start)

@@ -169,7 +169,7 @@ impl Client {
                     // If the version does not exist, leave the error to the node.
                     if let Some(meant) = shown.versions.iter().find(|one| Some(one.version) == meant) {
                         let mut size = meant.size;
-                        // Only a load tells the size of an image's tar stream.
+                        // Only a load returns the size of an image's tar stream.
                         if ranged && shown.summary.kind == Kind::Tree {
                             let (request, wait, name, on) =
                                 (self.new_request(), self.wait_in_all(), name.clone(), on.clone());

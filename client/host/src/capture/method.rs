@@ -64,7 +64,7 @@ pub(crate) trait CaptureMethod: Send + Sync {
         None
     }
 
-    /// Returns the numbers of the command's operations so far. `None` without `--sync`.
+    /// Returns the numbers of the command's operations. `None` without `--sync`.
     fn totals(&self) -> Option<Totals> {
         None
     }
