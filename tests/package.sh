@@ -158,6 +158,7 @@ state_with_another_path_in_the_unit_is_mounted_on_the_host() {
     systemctl stop cairn-run@app-bound
     exits 1 systemctl is-failed cairn-run@app-bound
     exits 1 grep fuse.cairn /proc/mounts
+    rm -r /etc/systemd/system/cairn-run@app-bound.service.d
 }
 
 host_sees_the_mount_with_and_without_the_drop_in() {
