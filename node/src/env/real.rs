@@ -9,6 +9,7 @@ mod payload;
 mod resolver;
 
 use std::hash::{BuildHasher, RandomState};
+use std::mem::ManuallyDrop;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -80,10 +81,29 @@ impl Spawn for TokioSpawn {
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        tokio::task::spawn_blocking(work);
+        // A runtime that shuts down drops new work while some tasks still run. They would report that to their clients as
+        // a failure. If the work leaks instead, they wait until they are dropped, and the clients retry.
+        let work = ManuallyDrop::new(work);
+        tokio::task::spawn_blocking(|| ManuallyDrop::into_inner(work)());
     }
 
     fn dedicated(&self, task: BoxFuture<'static, ()>) {
-        tokio::task::spawn_blocking(|| futures::executor::block_on(task));
+        self.blocking(Box::new(|| futures::executor::block_on(task)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{TryRecvError, sync_channel};
+
+    use super::*;
+
+    #[test]
+    fn work_that_a_shutdown_prevents_does_not_look_like_a_failure() {
+        let stopped = tokio::runtime::Runtime::new().unwrap().handle().clone();
+        let _entered = stopped.enter();
+        let (sender, receiver) = sync_channel(1);
+        TokioSpawn.blocking(Box::new(move || sender.send(()).unwrap()));
+        assert_eq!(receiver.try_recv(), Err(TryRecvError::Empty));
     }
 }

@@ -171,7 +171,8 @@ impl Receiving<'_> {
             return Error::new(Code::Durability, message).hint("free space, or remove segments with `cairn rm`");
         }
         let message = format!("node {node} cannot write to its spool: {error}");
-        if is_transient(error) { Error::unavailable(message) } else { Error::new(Code::Internal, message) }
+        let may_pass = is_transient(error) || self.transfers.cluster.stop.is_set();
+        if may_pass { Error::unavailable(message) } else { Error::new(Code::Internal, message) }
     }
 }
 
