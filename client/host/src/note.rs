@@ -81,6 +81,10 @@ impl Notes {
     /// Prints a message from the state machine.
     pub(super) fn print(&self, note: Note) {
         let Note { topic, epoch, version, text, once } = note;
+        if topic == Topic::Claimed {
+            // The first save of an ownership shows that the files of an outage are safe.
+            self.next_save.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
         if once {
             self.say_once(topic, epoch, version, &text);
         } else if topic != Topic::Saved || self.is_due() {
