@@ -6,6 +6,7 @@ use std::path::Path;
 
 use cairn_client_files::tree::image::Placed;
 use rangemap::RangeSet;
+use rustix::fs::Timespec;
 
 use crate::mirror::Mirror;
 use crate::stamp::Inode;
@@ -52,5 +53,7 @@ pub struct Revision {
     pub(crate) paths: HashSet<Vec<u8>>,
     /// The inodes that are new, gone or changed.
     pub(crate) inodes: BTreeSet<Inode>,
+    /// The files of which only existing data and the time have changed, unless they are also in `inodes`.
+    pub(crate) overwritten: HashMap<Inode, (Vec<u8>, Timespec)>,
     pub(crate) bytes: HashMap<Inode, RangeSet<u64>>,
 }

@@ -1,9 +1,11 @@
 //! Tests of the tracker. The test plays the file system: it records each change, and then makes it.
 
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 
 use super::*;
 use crate::Change as Recorded;
+use crate::cut_files::ListedFiles;
 
 struct Tracked {
     world: World,
@@ -60,7 +62,17 @@ impl Tracked {
             }
             _ => self.record_name(&one),
         }
-        change(&self.world, made);
+        match File::open(&one).ok().filter(|_| matches!(way, 0..=4 | 11)) {
+            Some(file) => self
+                .tracker
+                .begin()
+                .trace(&file, || {
+                    change(&self.world, made);
+                    Ok(())
+                })
+                .unwrap(),
+            None => change(&self.world, made),
+        }
         if let (0..=4 | 11, None, Some(file)) = (way, before, inode(&one)) {
             record(Recorded::Created(file));
         }
@@ -128,6 +140,16 @@ fn write_costs_its_page_and_a_new_name_only_the_index() {
         assert_eq!(tracked.save(&[]).data_bytes(), 4096);
         tracked.audit();
         assert_eq!(tracked.save(&[]).edits(), []);
+    }
+}
+
+#[test]
+fn overwritten_file_is_not_listed_again_but_a_longer_one_is() {
+    for (offset, is_listed) in [(9000, false), (500_000, true)] {
+        let mut tracked = with_a_saved_file();
+        tracked.change((0, 0, 0, offset, 10));
+        drop(tracked.tracker.freeze(&mut tracked.listing).unwrap());
+        assert_eq!(!tracked.listing.take_revision().inodes.is_empty(), is_listed);
     }
 }
 

@@ -22,9 +22,11 @@ use cairn_client_files::tree::sync::SYNCED_ALONE_MAX;
 use cairn_client_files::tree::walk::{open_below, walk_at};
 use cairn_client_files::tree::{Accounts, Found, Warnings};
 use cairn_client_protocol::fault::{Fault, FileFault};
+use rangemap::RangeSet;
 use rustix::fs::{FileType, fstat};
 
 use super::changes::{Changes, WHOLE};
+use super::trace::Trace;
 use crate::cut_files::{CutFiles, FileKey, ListedFiles, Revision};
 use crate::source::{ENTRIES_MAX, Source};
 use crate::stamp::{self, FileStamp, Inode, await_tick};
@@ -159,12 +161,29 @@ impl Listing {
             self.distrust(path);
         }
         for (inode, bytes) in changes.inodes {
+            if changes.traces.get(&inode).and_then(|trace| self.follow_overwrite(inode, &bytes, trace)).is_some() {
+                continue;
+            }
             let Some(node) = self.nodes.get(&inode) else { continue };
             self.recorded.insert(inode);
             self.revision.bytes.entry(inode).or_default().extend(bytes);
             self.stale.extend(node.paths.first().filter(|_| node.body != Body::Folder).cloned());
         }
         own
+    }
+
+    /// Updates a file if only its existing data has changed, at a cost that does not depend on its size or its holes.
+    fn follow_overwrite(&mut self, inode: Inode, bytes: &RangeSet<u64>, trace: &Trace) -> Option<()> {
+        let node =
+            self.nodes.get(&inode).filter(|node| !self.recorded.contains(&inode) && node.has_data_at(bytes))?;
+        let [path] = node.paths.as_slice() else { return None };
+        let (file, path) = (open_below(&self.root, path).ok()?, path.as_os_str().as_bytes().to_vec());
+        let modified = self.nodes.get_mut(&inode)?.refresh_times(&file, trace, &mut self.accounts)?;
+        self.revision.overwritten.insert(inode, (path, modified));
+        self.revision.bytes.entry(inode).or_default().extend(bytes.iter().cloned());
+        self.unchecked.insert(inode);
+        self.set_unsynced(inode);
+        Some(())
     }
 
     /// Makes the next update read the entry at `path` again, with all its bytes and names. It need not be listed.
@@ -270,6 +289,10 @@ impl Listing {
         let paths = self.nodes.remove(&inode).map(|node| node.paths).unwrap_or_default();
         self.nodes.insert(inode, Node { paths, ..node });
         self.recorded.remove(&inode);
+        self.set_unsynced(inode);
+    }
+
+    fn set_unsynced(&mut self, inode: Inode) {
         if self.unsynced.len() <= SYNCED_ALONE_MAX {
             self.unsynced.insert(inode);
         }

@@ -6,6 +6,7 @@ use std::io;
 use cairn_client_files::tree::image::{Entry, FileData, Index, PAGE, Placed, Run};
 use cairn_client_files::tree::shown;
 use cairn_client_protocol::limits::check_size;
+use rangemap::RangeSet;
 
 use super::{Origin, Origins, SourceChanges, Versions, compare};
 use crate::content::pages_in;
@@ -29,11 +30,19 @@ impl Versions {
 
     /// Works like [`Versions::advance`] for a listing, at a cost that follows its changes.
     pub fn follow(&mut self, listing: &mut dyn ListedFiles) -> io::Result<()> {
-        let Revision { is_whole, paths, mut inodes, bytes } = listing.take_revision();
+        let Revision { is_whole, paths, mut inodes, overwritten, bytes } = listing.take_revision();
         let mut changes: SourceChanges = bytes.into_iter().map(|(file, bytes)| (Some(file), bytes)).collect();
         // The end of a joint commit changes the version of its journals, but not their files.
         inodes.extend(&self.uncommitted);
         if !is_whole && !self.origins.is_empty() {
+            for (file, (path, modified)) in overwritten {
+                if !inodes.contains(&file) && self.layout.touch(&path, modified) {
+                    let written = changes.get(&Some(file)).into_iter().flat_map(RangeSet::iter);
+                    self.unsaved.extend(written.flat_map(|bytes| self.layout.places((file, 0), bytes)));
+                } else {
+                    inodes.insert(file);
+                }
+            }
             let files: Vec<FileKey> = inodes.iter().map(|inode| (*inode, 0)).collect();
             let mut old = self.origins_of(std::iter::empty());
             for run in files.iter().flat_map(|file| self.layout.runs(*file)) {

@@ -2,18 +2,21 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client_files::tree::extent::{self, Extent};
-use cairn_client_files::tree::image::{Body, Entry, FileData, Placed};
+use cairn_client_files::tree::image::{Body, Entry, FileData, PAGE, Placed};
 use cairn_client_files::tree::{Accounts, Attributes, Found, modified};
+use rangemap::RangeSet;
 use rustix::fs::{FileType, Stat, Timespec, fstat};
 
 use crate::content::pages_in;
 use crate::cut_files::FileKey;
 use crate::stamp::{self, FileStamp};
+use crate::tracker::trace::Trace;
 
 /// Time after a change by which the kernel has written it back. It begins after 30 s by default.
 const WRITE_BACK_MAX: Duration = Duration::from_secs(10 * 60);
@@ -31,6 +34,8 @@ pub(super) struct Node {
     /// A file has no runs here.
     pub(super) body: Body,
     pub(super) extents: Vec<Extent>,
+    /// Its space on the disk. A new hole lowers it.
+    pub(super) blocks: u64,
 }
 
 impl Node {
@@ -70,11 +75,36 @@ impl Node {
             attributes,
             body,
             extents: Vec::new(),
+            blocks: u64::try_from(stat.st_blocks).unwrap_or(0),
         }
     }
 
     pub(super) fn is_file(&self) -> bool {
         matches!(self.body, Body::File { .. })
+    }
+
+    /// Returns whether these are some bytes of the file, and none of their pages is a hole.
+    pub(super) fn has_data_at(&self, bytes: &RangeSet<u64>) -> bool {
+        let has_data = |bytes: &Range<u64>| {
+            let earlier = self.extents.get(..self.extents.partition_point(|extent| extent.offset <= bytes.start));
+            earlier
+                .and_then(<[Extent]>::last)
+                .is_some_and(|extent| bytes.end <= (extent.offset + extent.length).next_multiple_of(PAGE))
+        };
+        !bytes.is_empty() && bytes.iter().all(has_data)
+    }
+
+    /// Takes the times of the open file, and returns the modification time. Returns `None` if anything else differs,
+    /// or another process has written to it.
+    pub(super) fn refresh_times(&mut self, file: &File, trace: &Trace, accounts: &mut Accounts) -> Option<Timespec> {
+        let now = Self::new(&fstat(file).ok()?, Attributes::read(file, accounts).ok()?, Body::Folder);
+        let shape = |node: &Self| (node.stamp.inode, node.stamp.size, node.links, node.blocks);
+        (shape(&now) == shape(self) && now.attributes == self.attributes && trace.explains(&self.stamp, &now.stamp))
+            .then(|| {
+                self.stamp = now.stamp;
+                self.modified = now.modified;
+                now.modified
+            })
     }
 
     /// Returns whether this is a file whose write-back may still fail.

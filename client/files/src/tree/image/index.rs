@@ -112,6 +112,15 @@ impl Entry {
     }
 }
 
+/// Returns the start of the record of `path`, with another time. `None` if the time has another length.
+pub(super) fn with_time(record: &[u8], path: &[u8], modified: Timespec) -> Option<Vec<u8>> {
+    let old: (&[u8], i64, rustix::fs::Nsecs) =
+        encoding().allow_trailing_bytes().deserialize(record.get(LENGTH_BYTES..)?).ok()?;
+    let new = encoding().serialize(&(path, modified.tv_sec, modified.tv_nsec)).ok()?;
+    let start = [record.get(..LENGTH_BYTES)?, &new].concat();
+    (encoding().serialized_size(&old).ok()? == new.len() as u64).then_some(start)
+}
+
 fn encoding() -> impl Options {
     bincode::DefaultOptions::new().with_limit(BYTES_MAX as u64)
 }

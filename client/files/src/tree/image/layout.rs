@@ -8,8 +8,9 @@ use std::io;
 use std::ops::Range;
 
 use rangemap::{RangeMap, RangeSet};
+use rustix::fs::Timespec;
 
-use super::index::{BYTES_MAX, CELL_BYTES, Index};
+use super::index::{BYTES_MAX, CELL_BYTES, Index, with_time};
 use super::{Body, Entry, PAGE, Run};
 
 /// A file that grows gets this fraction of its pages as spare ones, within these bounds. It then has few runs.
@@ -185,6 +186,24 @@ impl<K: Copy + Eq + Hash> Layout<K> {
     /// Returns the runs of a file.
     pub fn runs(&self, file: K) -> impl Iterator<Item = Run> {
         self.files.get(&file).into_iter().flat_map(Placement::runs)
+    }
+
+    /// Returns the bytes of the image that hold the pages with these bytes of a file.
+    pub fn places(&self, file: K, bytes: &Range<u64>) -> Vec<Range<u64>> {
+        let wanted = bytes.start / PAGE..bytes.end.div_ceil(PAGE);
+        let runs = self.files.get(&file).into_iter().flat_map(|placement| placement.shifts.overlapping(&wanted));
+        let place = |(pages, shift): (&Range<u64>, &u64)| {
+            pages.start.max(wanted.start).wrapping_add(*shift) * PAGE
+                ..pages.end.min(wanted.end).wrapping_add(*shift) * PAGE
+        };
+        runs.map(place).collect()
+    }
+
+    /// Sets the modification time of an entry. Returns false if that takes a [`Layout::replace`].
+    pub fn touch(&mut self, path: &[u8], modified: Timespec) -> bool {
+        let Some(cell) = self.records.get(path).map(|cells| cells.start) else { return false };
+        let start = self.index.get(cell as usize * CELL_BYTES..).and_then(|record| with_time(record, path, modified));
+        start.inspect(|start| self.write(cell, start)).is_some()
     }
 
     /// Lays out these entries in place of the previous ones, and fills in the runs of the files. No two files may have
