@@ -14,6 +14,7 @@
 //! <dir>/segments/<stack>.base, .patches the bytes of patched copies, which have a `.toc` but no `.seg`
 //! <dir>/segments/<stack>.tail           marks the recent patches whose copies have no `.toc` yet
 //! <dir>/segments/<id>.journal           recent small copies whose files are not durable yet
+//! <dir>/segments/<log>.<n>.commits      the records of a commit log
 //! <dir>/segments/<id>.tar               the tar stream of an image, for a load; it is no copy
 //! <dir>/quarantine/                     copies that failed verification
 //! <dir>/former/<cluster>/               state that was set aside from this directory's former cluster
@@ -33,6 +34,7 @@
 //! local fault: the caller stops the node and never retries.
 
 mod aligned;
+mod commit_log;
 mod deferred;
 mod direct;
 mod fs_type;
@@ -41,6 +43,7 @@ mod journal;
 mod keyring;
 mod layout;
 mod markers;
+mod overwrite;
 mod patch_file;
 mod plain;
 mod read;
@@ -66,19 +69,22 @@ use std::ops::Range;
 use rustix::fs::{Advice, fadvise};
 
 pub use aligned::AlignedBuffer;
+pub use commit_log::{FoundLog, LOG_RECORD_KIND, LogFiles, LogHeader, LogWriter, log_records};
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use fs_type::FsType;
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN, looks_sparse, search_holes};
 pub use journal::JournalPart;
 pub use layout::{Disk, FORMER, SPOOL_MARK};
-pub use patch_file::{PATCH_FILE_KIND, empty_patch_file, patch_file_header, read_patch_file};
+pub use patch_file::{
+    PATCH_FILE_KIND, decode_patch_file, empty_patch_file, encode_patch_file, patch_file_header, read_patch_file,
+};
 pub use plain::{open_regular, read_text};
 pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use spool::Ticket;
 pub use stack::{Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, Unpublished};
-pub use system::{Appender, FileSystem, Names, NewFile};
+pub use system::{Appender, FileSystem, Names, NewFile, Overwriter};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};
 pub use write::SegmentWriter;
@@ -125,6 +131,25 @@ pub trait ReadAt: Any + Send + Sync {
             // A file system without a cache, or one that lives in memory, may refuse.
             let _ = fadvise(file, 0, None, Advice::DontNeed);
         }
+    }
+}
+
+impl ReadAt for Vec<u8> {
+    fn size(&self) -> u64 {
+        self.len() as u64
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let mut rest = usize::try_from(offset).ok().and_then(|offset| self.get(offset..)).unwrap_or_default();
+        io::Read::read_exact(&mut rest, buffer)
+    }
+
+    fn unchanged(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn file(&self) -> Option<&File> {
+        None
     }
 }
 

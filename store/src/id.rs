@@ -50,6 +50,11 @@ uuid_id! {
     StackId
 }
 uuid_id! {
+    /// The id of a commit log. No application learns it, so none can forge a record inside its own bytes.
+    CommitLogId
+}
+
+uuid_id! {
     /// The id of a global storage. It comes from the marker stored there and is independent of the address.
     TierId
 }

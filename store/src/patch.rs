@@ -3,11 +3,15 @@
 //! To apply a patch, cut the parent to the new size or extend it with zeros, and then overwrite each range. The new
 //! bytes of the ranges travel separately, in order and without gaps, as the patch's *data*.
 
+mod merge;
+
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use crate::segment::SIZE_MAX;
+
+pub use merge::{DataPatch, merge};
 
 /// The unit in which changes are found and stored, in bytes.
 pub const PAGE_BYTES: usize = 4096;

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::BLOCK_BYTES;
-use cairn_store::disk::{Allocation, Appender, FileSystem, Holes, Names, NewFile, ReadAt, Space};
+use cairn_store::disk::{
+    AlignedBuffer, Allocation, Appender, FileSystem, Holes, Names, NewFile, Overwriter, ReadAt, Space,
+};
 use cairn_store::id::{CopyId, StackId};
 
 use super::fault::Faults;
@@ -166,6 +168,12 @@ impl FileSystem for MemFileSystem {
         Ok(Box::new(MemWriter { system: self.clone(), path: path.to_owned(), offset: file.len(), file }))
     }
 
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>> {
+        let path = self.inside(path)?;
+        let file = self.for_read()?.files.open(path)?;
+        Ok(Box::new(MemWriter { system: self.clone(), path: path.to_owned(), offset: 0, file }))
+    }
+
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(self.make("draft", path, 0)?))
     }
@@ -245,6 +253,14 @@ impl Appender for MemWriter {
             state.stacked.extend(noted(stack, &tail, self.file.clone(), false).iter().map(|info| (info.copy, stack)));
         }
         drop(state);
+        self.system.sync_file(&self.path, &self.file)
+    }
+}
+
+impl Overwriter for MemWriter {
+    fn write_durably(&mut self, pages: &AlignedBuffer, offset: u64) -> io::Result<()> {
+        self.offset = offset;
+        NewFile::append(self, pages)?;
         self.system.sync_file(&self.path, &self.file)
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use super::ReadAt;
-use crate::patch::Patch;
+use crate::patch::{DataPatch, Patch};
 use crate::record;
 
 /// The kind of the record that starts the file.
@@ -35,4 +35,20 @@ pub fn read_patch_file(file: &dyn ReadAt) -> io::Result<(Patch, u64)> {
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
     Ok((patch, length as u64))
+}
+
+/// Works like [`read_patch_file`] for a file in memory.
+pub fn decode_patch_file(file: &[u8]) -> io::Result<DataPatch<'_>> {
+    let (patch, data) = record::decode::<Patch>(PATCH_FILE_KIND, file)
+        .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
+    let decoded = DataPatch::new(patch, data).filter(|decoded| decoded.patch.data_bytes() == data.len() as u64);
+    decoded.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the patch's data does not match its ranges"))
+}
+
+/// Returns the whole file of a patch.
+pub fn encode_patch_file(DataPatch { patch, data }: &DataPatch<'_>) -> io::Result<Vec<u8>> {
+    let mut file = patch_file_header(patch)?;
+    file.reserve_exact(data.iter().map(|slice| slice.len()).sum());
+    data.iter().for_each(|slice| file.extend_from_slice(slice));
+    Ok(file)
 }

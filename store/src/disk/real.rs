@@ -9,8 +9,9 @@ use rustix::fs::{AtFlags, CWD, FallocateFlags, OFlags, StatVfs};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::direct::SequentialFile;
+use super::overwrite::SyncedFile;
 use super::system::{Appender, FileSystem, Names, NewFile};
-use super::{Allocation, Holes, ReadAt, Space, plain};
+use super::{Allocation, Holes, Overwriter, ReadAt, Space, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
 use crate::proc::descriptor_path;
 
@@ -78,6 +79,10 @@ impl FileSystem for RealFileSystem {
 
     fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
         Ok(Box::new(plain::try_open(path, OFlags::WRONLY | OFlags::APPEND)?))
+    }
+
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>> {
+        Ok(Box::new(SyncedFile::new(plain::try_open(path, SyncedFile::FLAGS)?)))
     }
 
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {

@@ -4,11 +4,10 @@
 //! was not fsynced. Implementations return the system's error unchanged, and `Disk` adds the path.
 
 use std::ffi::OsString;
-use std::fmt;
-use std::io;
 use std::path::Path;
+use std::{fmt, io};
 
-use super::{Allocation, Holes, ReadAt, Space};
+use super::{AlignedBuffer, Allocation, Holes, ReadAt, Space};
 
 /// The names in a directory, in any order.
 pub type Names = Box<dyn Iterator<Item = io::Result<OsString>>>;
@@ -45,6 +44,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
 
     /// Opens an existing file, to append to it in synced steps.
     fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>>;
+
+    /// Opens an existing file, to overwrite its pages.
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>>;
 
     /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
@@ -103,4 +105,10 @@ pub trait Appender: Send {
 
     /// Makes the bytes durable, but not the directory entry.
     fn sync(&mut self) -> io::Result<()>;
+}
+
+/// A file whose pages are overwritten in place.
+pub trait Overwriter: Send + Sync {
+    /// Writes whole pages at a page boundary, and makes them durable.
+    fn write_durably(&mut self, pages: &AlignedBuffer, offset: u64) -> io::Result<()>;
 }

@@ -4,16 +4,17 @@ mod journal;
 mod scan;
 mod spool;
 
-use std::fs;
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tempfile::TempDir;
 use uuid::Uuid;
 
+use super::Overwriter;
 use super::*;
 use crate::digest::{BLOCK_BYTES, TableBuilder};
 use crate::id::{ClusterId, CopyId, Incarnation, NodeId, SegmentId};
@@ -159,6 +160,10 @@ impl FileSystem for Damaged {
 
     fn extend(&self, path: &Path) -> io::Result<Box<dyn Appender>> {
         self.files.extend(self.check(path)?)
+    }
+
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>> {
+        self.files.overwrite(self.check(path)?)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

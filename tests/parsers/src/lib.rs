@@ -6,7 +6,7 @@
 //!
 //! - [`frames`]: data plane frames, and the handshake of every connection;
 //! - [`calls`]: tarpc messages of clients and members; [`authority`]: a kubelet's requests;
-//! - [`toc`]: a copy's block table; [`journal`]: small copies; [`stack`]: patches;
+//! - [`toc`]: a copy's block table; [`journal`]: small copies; [`stack`]: patches; [`commit_log`]: its records;
 //! - [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
 //! - [`values`]: sizes, durations, times, addresses, paths and secrets;
@@ -27,6 +27,7 @@
 pub mod authority;
 pub mod backup;
 pub mod calls;
+pub mod commit_log;
 pub mod config;
 mod crc;
 pub mod fanotify;
@@ -73,7 +74,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 23] = [
+pub const TARGETS: [Target; 24] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -97,6 +98,7 @@ pub const TARGETS: [Target; 23] = [
     Target { name: "authority", run: authority::run, seeds: authority::seeds },
     Target { name: "fanotify", run: fanotify::run, seeds: fanotify::seeds },
     Target { name: "proc", run: proc::run, seeds: proc::seeds },
+    Target { name: "commit_log", run: commit_log::run, seeds: commit_log::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.

@@ -1,7 +1,6 @@
 //! Fuzz target for a stack's file of patches and its tail, and for the file in which a client hands over a patch.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs::{self};
 use std::sync::Arc;
 
 use cairn_store::digest::Digest;
@@ -23,56 +22,35 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// The same for the end of a page, which may have a note.
 const INPUT_NOTE_BYTES: usize = 512;
 
-/// A file in memory.
-struct Memory(Vec<u8>);
-
-impl ReadAt for Memory {
-    fn size(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        io::Read::read_exact(&mut self.0.get(offset as usize..).unwrap_or_default(), buffer)
-    }
-
-    fn unchanged(&self) -> io::Result<bool> {
-        Ok(true)
-    }
-
-    fn file(&self) -> Option<&File> {
-        None
-    }
-}
-
 /// Parses `bytes` as each kind of file, unchanged and with corrected checksums.
 pub fn run(bytes: &[u8]) {
     for correct in [<[u8]>::to_vec, crc::records] {
-        read_handed_over(Memory(correct(bytes)));
+        read_handed_over(correct(bytes));
         let (tail, notes) = bytes.split_at(bytes.len().min(INPUT_PAGE_BYTES));
         let page = |note| [vec![0; PAGE_BYTES - INPUT_NOTE_BYTES], correct(note)].concat();
-        read_notes(&correct(tail), Memory(notes.chunks(INPUT_NOTE_BYTES).flat_map(page).collect()));
+        read_notes(&correct(tail), notes.chunks(INPUT_NOTE_BYTES).flat_map(page).collect());
         let pad = |page| [correct(page), vec![0; PAGE_BYTES - page.len()]].concat();
-        read_patches(Memory(bytes.chunks(INPUT_PAGE_BYTES).flat_map(pad).collect()));
+        read_patches(bytes.chunks(INPUT_PAGE_BYTES).flat_map(pad).collect());
     }
 }
 
-fn read_handed_over(file: Memory) {
+fn read_handed_over(file: Vec<u8>) {
     let Ok((patch, data_at)) = read_patch_file(&file) else { return };
     assert_eq!(Patch::checked(patch.size(), patch.edits().to_vec()).as_ref(), Ok(&patch));
     assert_eq!(data_at + patch.data_bytes(), file.size());
 }
 
-fn read_notes(tail: &[u8], patches: Memory) {
+fn read_notes(tail: &[u8], patches: Vec<u8>) {
     let Ok(tail) = Tail::decode(tail) else { return };
     for info in tail.copies(StackId(Uuid::nil()), &patches).expect("memory is readable") {
-        assert!(info.position.is_some_and(|at| (at.record as usize) < patches.0.len() / PAGE_BYTES));
+        assert!(info.position.is_some_and(|at| (at.record as usize) < patches.len() / PAGE_BYTES));
     }
 }
 
 /// Reads the version whose record is in the last page.
-fn read_patches(file: Memory) {
-    let last = (file.0.len() / PAGE_BYTES).saturating_sub(1) as u32;
-    let Ok(copy) = PatchedCopy::read(Arc::new(Memory(BASE.to_vec())), Arc::new(file), last) else { return };
+fn read_patches(file: Vec<u8>) {
+    let last = (file.len() / PAGE_BYTES).saturating_sub(1) as u32;
+    let Ok(copy) = PatchedCopy::read(Arc::new(BASE.to_vec()), Arc::new(file), last) else { return };
     if copy.size() > READ_BYTES_MAX {
         return;
     }
