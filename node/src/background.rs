@@ -22,6 +22,7 @@ pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(local::metadata::estimate_metadata(core.clone()));
     core.env.spawn(local::adopt::adopt(core.clone()));
     core.env.spawn(local::collect::collect(core.clone()));
+    core.env.spawn(local::commit_logs::tend_logs(core.clone()));
     core.env.spawn(local::stacks::keep_stacks(core.clone()));
     core.env.spawn(local::stacks::follow_damage(core.clone()));
     core.env.spawn(member::describe::describe(core.clone()));

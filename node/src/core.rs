@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use crate::access::gate::Gate;
 use crate::cluster::Cluster;
+use crate::commit_log::Logs;
 use crate::core::agent_status::Agents;
 use crate::core::applications::Assessments;
 use crate::core::repair_jobs::RepairJobs;
@@ -63,6 +64,8 @@ pub struct Core {
     pub gate: Arc<Gate>,
     /// Local storage.
     pub storage: Arc<Storage>,
+    /// Commit logs.
+    pub logs: Arc<Logs>,
     /// Global storage.
     pub global: Arc<GlobalStorage>,
     /// Transfers of payloads.
@@ -104,6 +107,7 @@ impl Core {
         let storage = Arc::new(Storage::new(env.clone(), limits, metrics.clone(), cluster.clone(), foreign));
         let global =
             Arc::new(GlobalStorage::new(env.clone(), limits, metrics.clone(), cluster.clone(), storage.clone()));
+        let logs = Arc::new(Logs::new(env.clone(), limits, cluster.clone(), storage.clone()));
         let transfers = Arc::new(Transfers::new(
             env.clone(),
             limits,
@@ -111,6 +115,7 @@ impl Core {
             cluster.clone(),
             storage.clone(),
             global.clone(),
+            logs.clone(),
         ));
         let remote_tasks = Arc::new(RemoteTasks::new(env.clone(), limits, transfers.clone()));
         let requests = Requests {
@@ -131,6 +136,7 @@ impl Core {
             cluster,
             gate,
             storage,
+            logs,
             global,
             transfers,
             remote_tasks,

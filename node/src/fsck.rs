@@ -15,6 +15,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "checks real files and never runs in the simulation")]
 
+mod commit_logs;
 mod copies;
 mod finding;
 mod global;
@@ -75,6 +76,7 @@ pub fn fsck(dir: &Path, report: &mut OnFinding<'_>, moved: &mut dyn FnMut(u64)) 
     };
     let (copies, bytes) = copies::check(&disk, &known, report, moved)?;
     known.check_log(&disk, copies, report)?;
+    commit_logs::check(&disk, report);
     Ok(Summary {
         dir: dir.display().to_string(),
         node: known.name(),

@@ -20,6 +20,7 @@
 //! - [`cluster`]: this node's identity and keys; proposals, reads, and connections to other members;
 //! - [`access`]: admission of connections, and the rights of callers;
 //! - [`storage`]: local storage: room, creation and verification of copies, and handling of disk errors;
+//! - [`commit_log`]: the logs that make the fsyncs of `--sync` durable;
 //! - [`global`]: this node's access to global storage;
 //! - [`transfer`]: the data plane, which moves versions between nodes and global storage.
 //!
@@ -32,6 +33,7 @@
 pub mod access;
 pub mod background;
 pub mod cluster;
+pub mod commit_log;
 pub mod config;
 pub mod core;
 pub mod env;

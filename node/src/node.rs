@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_store::disk::{LogFiles, LogHeader};
 use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::level::Level;
 use cairn_store::node::Profile;
@@ -14,7 +15,6 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, RaftLogReader, SnapshotPolicy};
 use tokio::sync::{oneshot, watch};
 
-use crate::background;
 use crate::cluster::Cluster;
 use crate::cluster::encrypted::Port;
 use crate::cluster::identity::Identity;
@@ -31,6 +31,7 @@ use crate::service::http;
 use crate::service::listen::listen;
 use crate::support::limits::Limits;
 use crate::support::stop::Fault;
+use crate::{background, commit_log};
 
 /// Settings for starting a node.
 #[derive(Clone, Debug)]
@@ -104,6 +105,8 @@ struct NodeParts {
     links: Arc<Links>,
     /// Local copies that belong to another cluster.
     foreign: Vec<CopyId>,
+    /// The commit logs of the previous process.
+    logs: Vec<(LogFiles, LogHeader)>,
     /// Listeners of the service.
     services: Vec<Box<dyn Listener>>,
     /// Listener of the data plane.
@@ -145,6 +148,8 @@ impl Node {
         };
         let foreign = tidy(&env, identity.cluster).await?;
 
+        let cluster = identity.cluster;
+        let logs = env.on_disk(move |disk| commit_log::scan(disk, cluster)).await?;
         let machine = Machine::open(env.clone())?;
         let view = machine.watch();
         let applied = view.borrow().applied;
@@ -156,7 +161,12 @@ impl Node {
         let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
-        Ok(Self::launch(settings, identity, env, NodeParts { raft, view, links, foreign, services, data, http }))
+        Ok(Self::launch(
+            settings,
+            identity,
+            env,
+            NodeParts { raft, view, links, foreign, logs, services, data, http },
+        ))
     }
 
     /// Builds the [`Core`] and spawns all of the node's tasks.
@@ -164,10 +174,11 @@ impl Node {
     /// This function is neither generic nor `async`, so it is compiled once with this crate instead of in each
     /// binary.
     fn launch(settings: Settings, identity: Identity, env: Env, parts: NodeParts) -> Self {
-        let NodeParts { raft, view, links, foreign, services, data, http } = parts;
+        let NodeParts { raft, view, links, foreign, logs, services, data, http } = parts;
         let limits = settings.limits;
         let cluster = Cluster::new(env.clone(), limits, identity, settings.profile, raft, view, links);
         let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign));
+        core.logs.recover(logs);
         for listener in services {
             core.env.spawn(serve(core.clone(), listener, Port::Rpc));
         }

@@ -45,6 +45,7 @@ use tarpc::server::{BaseChannel, Channel};
 
 use crate::access::admit::Speaker;
 use crate::access::gate::caller::Caller;
+use crate::commit_log::writer;
 use crate::core::Core;
 use crate::env::Stream;
 use crate::raft::rpc::Peer;
@@ -80,7 +81,7 @@ impl Service {
             request_bytes_max: if may_restore { FRAME_BYTES_MAX } else { REQUEST_BYTES_MAX },
             core: self.core.clone(),
         };
-        // Four services share the port. The first frame has selected one of them.
+        // Five services share the port. The first frame has selected one of them.
         match self.caller.speaker {
             Speaker::Client => {
                 self.run(CLIENT_IDLE, channel(stream).execute(codec::Answering, Cairn::serve(self.clone()))).await;
@@ -95,6 +96,7 @@ impl Service {
                     tracing::debug!(%error, "an upload failed");
                 }
             }
+            Speaker::Appender => Box::pin(writer::serve(&self.core.logs, stream, &self.caller)).await,
             Speaker::Node(_) => {
                 let channel = BaseChannel::with_defaults(codec::answering(stream));
                 let requests = channel.max_concurrent_requests(self.core.limits.requests);

@@ -108,6 +108,11 @@ impl Storage {
         self.kept.hold(segment, version)
     }
 
+    /// Works like [`Storage::keep`], before anything can delete a copy.
+    pub fn keep_from_start(&self, segment: SegmentId, version: Version) -> Hold {
+        self.kept.hold(segment, version)
+    }
+
     /// Returns whether a load is protecting the local copies of a version.
     pub fn is_kept(&self, segment: SegmentId, version: Version) -> bool {
         self.kept.is_held(segment, version)

@@ -63,6 +63,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::access::gate::caller::{Caller, Share};
 use crate::cluster::Cluster;
+use crate::commit_log::Logs;
 use crate::env::{Env, Stream};
 use crate::global::GlobalStorage;
 use crate::storage::in_use::Versions;
@@ -84,6 +85,7 @@ pub struct Transfers {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) global: Arc<GlobalStorage>,
+    pub(crate) logs: Arc<Logs>,
     /// Permits for transfers that peers start: incoming pushes and outgoing loads.
     serving: Arc<Semaphore>,
     /// Permits for outgoing pushes. They are separate from `serving`, because two nodes that push to each other could
@@ -116,6 +118,7 @@ impl Transfers {
         cluster: Arc<Cluster>,
         storage: Arc<Storage>,
         global: Arc<GlobalStorage>,
+        logs: Arc<Logs>,
     ) -> Self {
         Self {
             catch_ups: catch_up::CatchUps::new(env.clone(), limits),
@@ -127,6 +130,7 @@ impl Transfers {
             cluster,
             storage,
             global,
+            logs,
             serving: Arc::new(Semaphore::new(limits.transfers)),
             pushing: Semaphore::new(limits.transfers),
             saving: Arc::new(Semaphore::new(limits.transfers)),

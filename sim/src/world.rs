@@ -133,7 +133,7 @@ impl Default for Spec {
             late: 0,
             zones: 0,
             tiered: Tiered::Nobody,
-            limits: Limits { reserve: 1 << 20, ..Limits::default() },
+            limits: Limits { reserve: 1 << 20, log_part_bytes: 8 << 10, ..Limits::default() },
             // Take snapshots often, so that short runs exercise them.
             raft: RaftTimes { snapshot_every: 40, log_kept: 10, ..RaftTimes::default() },
             disk_bytes: 256 << 20,

@@ -63,6 +63,11 @@ fn frequent_patches_need_no_files_and_survive_power_cuts() {
 }
 
 #[test]
+fn any_keeper_of_a_commit_log_delivers_every_confirmed_record() {
+    play("commit_log");
+}
+
+#[test]
 fn large_state_regains_its_copies_while_saves_continue() {
     play("catch_up");
 }

@@ -5,7 +5,7 @@
 //! | 2 | 0.1.0 | all of that release |
 //! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies; rules, orders and labels of versions |
 //! | 4 | 0.3.0 | version 3 of `node.toml`; patches, on disk and between members; measured space; retention during an upload; applications; retention when its rules change; a bound on removed segments; a directory as the first version of any name |
-//! | 5 | 0.4.0 | version 4 of `node.toml`; the removal of a segment that depends on its newest version |
+//! | 5 | 0.4.0 | version 4 of `node.toml`; the removal of a segment that depends on its newest version; commit logs |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -49,6 +49,8 @@ impl Level {
     pub const CONDITIONAL_REMOVAL: Self = Self(5);
     /// The level from which members report the kernel that they run on.
     pub const BOOT_IDS: Self = Self(5);
+    /// The level from which a segment can have a commit log.
+    pub const COMMIT_LOGS: Self = Self(5);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(5);
 

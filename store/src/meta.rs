@@ -11,6 +11,7 @@
 //! - [`event`]: the changes that an entry made, for watchers; [`history`]: the most recent events;
 //! - [`footprint`]: the memory that the state takes; [`shares`]: each caller's part of the table of replies;
 //! - [`query`]: read-only queries; [`subset`]: a query that is kept up to date; [`rights`]: who may do what;
+//! - [`keepers`]: the queries about a commit log;
 //! - [`snapshot`]: encoding of a state as a stream of records; [`backup`]: a state as a file, from which a new
 //!   cluster can be restored;
 //! - [`salvage`]: rebuilding a backup from the manifests in global storage;
@@ -23,6 +24,7 @@ pub mod event;
 pub mod footprint;
 pub mod history;
 pub mod invariant;
+pub mod keepers;
 pub mod query;
 pub mod reply;
 pub mod rights;
@@ -34,8 +36,8 @@ pub mod subset;
 
 pub use backup::{Backup, BackupError, RestoreStep};
 pub use command::{
-    AccessCommand, Command, Commit, Entry, Finding, Kept, NewKey, Request, RollBack, Scope, Source, Stamp,
-    SteerCommand,
+    AccessCommand, Command, Commit, Entry, Finding, Fold, Kept, LogCommand, NewKey, Request, RollBack, Scope, Source,
+    Stamp, SteerCommand,
 };
 pub use event::{Change, Event, Watched};
 pub use history::History;

@@ -6,6 +6,7 @@
 //! - [`stall`]: which targets of a save make no progress;
 //! - [`source`]: the order in which to try the holders of a version, and which of them share a load;
 //! - [`patch`]: whether a version is stored as a patch, and when patches are compacted;
+//! - [`commit_log`]: which keepers of a commit log may close it;
 //! - [`collect`]: whether a copy on disk may be deleted;
 //! - [`adopt`]: whether a copy from a former cluster belongs to a restored version;
 //! - [`archive`]: which versions await upload to global storage, and which member uploads each;
@@ -21,6 +22,7 @@
 pub mod adopt;
 pub mod archive;
 pub mod collect;
+pub mod commit_log;
 pub mod deputy;
 pub mod drain;
 pub mod enough;

@@ -39,9 +39,10 @@ const CLIENT_PARTS: [&str; 12] = [
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
 /// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
-const BASIC_MODULES: [&str; 16] = [
+const BASIC_MODULES: [&str; 17] = [
     "access",
     "attributes",
+    "commit_log",
     "name",
     "id",
     "lease",

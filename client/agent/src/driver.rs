@@ -7,10 +7,11 @@
 //! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease;
 //! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
-//! - `fsyncs`: commits the writes for which the command waits;
+//! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
 //! - `outage`: finds a deputy when the agent's own node cannot save.
 
 mod agent;
+mod commit_log;
 mod fsyncs;
 mod name;
 mod outage;
@@ -421,6 +422,7 @@ impl<'a, H: Host> Driver<'a, H> {
     /// Drops the command and its mount. A commit in progress continues, so that the next save can be a patch of it.
     async fn end_run(&mut self) {
         self.command = None;
+        self.saver.seal_log();
         self.checking.cancel();
         self.mount.cancel();
         self.agent.host.unmount().await;

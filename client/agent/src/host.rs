@@ -6,6 +6,7 @@
 #![expect(async_fn_in_trait, reason = "the driver runs on one thread, so its futures need not be `Send`")]
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Loaded;
@@ -264,6 +265,13 @@ pub trait StateCapture {
     /// Saves a staged state through the node of `client`.
     async fn save(&self, client: &Client, options: SaveOptions<Self::Staged>) -> Result<SaveOutcome, Fault>;
 
+    /// Records that a commit log has confirmed this cut. The next patch follows it, and still names the same parent.
+    async fn set_appended(&self, staged: Self::Staged);
+
+    /// Records that a commit log has ended. The next patch applies to the version with this digest, which has the last
+    /// confirmed cut or the one after it. With `None`, the newest version's content is unknown.
+    async fn set_folded(&self, head: Option<Digest>);
+
     /// Records that the files of the last look or cut are those of the newest version. Open files count only if they
     /// `are_in_use`: a version with half a checkpoint must not end the wait for later ones.
     fn set_saved(&self, are_in_use: bool);
@@ -305,6 +313,9 @@ pub trait StagedState {
 
     /// Returns the attributes of a single file.
     fn attributes(&self) -> Option<&Attributes>;
+
+    /// Returns their patch file, if they are a patch that names `parent` and fits into a record of a commit log.
+    async fn record(&self, parent: Digest) -> Option<Arc<[u8]>>;
 
     /// Returns their digest, or `None` if it is unknown.
     async fn digest(&self) -> Option<Digest>;

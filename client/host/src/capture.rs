@@ -31,6 +31,7 @@ use cairn_client_protocol::lease::Moment;
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
+use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
 
@@ -323,6 +324,18 @@ impl StateReader {
         let result = saved.as_ref().map(|outcome| outcome.saved.digest).map_err(Fault::clone);
         self.with_series(move |series| series.record(number, &result)).await;
         saved.inspect(|outcome| self.warn(&outcome.warnings))
+    }
+
+    /// Records that a commit log has confirmed a patch.
+    pub(super) async fn set_appended(self: &Arc<Self>, Staged { parent, number, .. }: Staged) {
+        if let Some(parent) = parent {
+            self.with_series(move |series| series.record(number, &Ok(parent))).await;
+        }
+    }
+
+    /// Records the last version of a commit log.
+    pub(super) async fn set_folded(self: &Arc<Self>, head: Option<Digest>) {
+        self.with_series(move |series| series.set_folded(head)).await;
     }
 
     /// Copies the state into the spool.

@@ -77,7 +77,7 @@ async fn check_upgrade(home: &Home, options: &AgentConfig, notes: &Notes) -> Res
         return Ok(());
     }
     // A node that has just started may not have applied the upgrade. A look-up makes it catch up.
-    if let Some(error) = client.show(&options.name).await.err().filter(|error| error.retryable) {
+    if let Some(error) = client.show_lagging(&options.name).await.err().filter(|error| error.retryable) {
         return if is_mounted { Err(error) } else { Ok(()) };
     }
     let Some(level) = client.level_below(Level::APPLICATIONS).await else { return Ok(()) };

@@ -112,7 +112,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     let _lock = home.lock(&spec.name)?;
     let _state_lock = home.lock_state(&state)?;
     let client = home.client(REQUEST_MAX).await?;
-    match client.show(&spec.name).await {
+    match client.show_lagging(&spec.name).await {
         Ok(shown) if shown.summary.kind != Kind::Tree => {
             let message = format!("{} holds a single file, and a volume needs a directory", spec.name);
             return Err(Report::invalid(

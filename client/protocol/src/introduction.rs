@@ -32,6 +32,9 @@ pub struct Introduction {
     /// Whether the client continues with an [upload](wire::upload) instead of JSON requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uploads: bool,
+    /// Whether the client continues with a [commit log](wire::commit_log) instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub appends: bool,
 }
 
 /// The membership of a node that introduces itself.
@@ -51,12 +54,23 @@ pub struct Membership {
 impl Introduction {
     /// Returns this program's introduction as a client.
     pub fn client() -> Self {
-        Self { program: env!("CARGO_PKG_VERSION").into(), supports: Level::NEWEST, member: None, uploads: false }
+        Self {
+            program: env!("CARGO_PKG_VERSION").into(),
+            supports: Level::NEWEST,
+            member: None,
+            uploads: false,
+            appends: false,
+        }
     }
 
     /// Returns this program's introduction as a client that uploads a file.
     pub fn uploader() -> Self {
         Self { uploads: true, ..Self::client() }
+    }
+
+    /// Returns this program's introduction as an agent that opens a commit log.
+    pub fn appender() -> Self {
+        Self { appends: true, ..Self::client() }
     }
 
     /// Returns this program's introduction as a member.

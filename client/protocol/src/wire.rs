@@ -11,6 +11,7 @@
 //!
 //! - [`ranges`]: the frames of transfers in which the receiver requests only the bytes that it lacks;
 //! - [`patches`]: those of transfers in which the receiver gets only the changes since its version;
+//! - [`commit_log`]: those that carry the fsyncs of `--sync`;
 //! - [`upload`]: those with which a client without a spool sends its file.
 
 /// Implements [`Frame`] for each `Type = number`.
@@ -18,6 +19,7 @@ macro_rules! frames {
     ($($frame:ident = $number:literal),*) => { $(impl super::Frame for $frame { const NUMBER: u16 = $number; })* };
 }
 
+pub mod commit_log;
 pub mod patches;
 pub mod ranges;
 pub mod upload;
@@ -98,7 +100,7 @@ impl<B: Body> Frame for B {
 pub struct AskWholeBackup(pub AskBackup);
 
 impl Frame for AskWholeBackup {
-    // The other numbers from 16 on are in `ranges`, `upload` and `patches`.
+    // The other numbers from 16 on are in `ranges`, `upload`, `patches` and `commit_log`.
     const NUMBER: u16 = 21;
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`connection`]: sends a request to whichever node replies. The other modules add methods to its `Client`;
 //! - [`save`]: saves a version; [`spool`]: the directory through which it reaches the local node;
+//! - [`commit_log`]: appends patches, which the nodes later turn into versions;
 //! - [`load`]: loads a version; [`fetch`]: reads it from a node's data plane; [`deliver`]: writes it to the caller's
 //!   output; [`progress`]: reports on saves and loads;
 //! - [`claim`]: ownership; [`orders`]: rules, moves and rollbacks; `apps`: the status of applications;
@@ -12,6 +13,7 @@
 mod apps;
 pub mod backup;
 pub mod claim;
+pub mod commit_log;
 pub mod connection;
 pub mod deliver;
 pub mod fetch;

@@ -66,7 +66,13 @@ impl Client {
 
     /// Returns the details of one segment.
     pub async fn show(&self, name: &Name) -> Result<SegmentDetail, Error> {
-        self.send(&ShowSegment { name: name.clone(), wait: self.wait() }).await
+        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: false }).await
+    }
+
+    /// Works like [`Client::show`] for a caller that polls. The head may lack the last second of a commit log.
+    #[doc(hidden)]
+    pub async fn show_lagging(&self, name: &Name) -> Result<SegmentDetail, Error> {
+        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: true }).await
     }
 
     /// Removes a segment or one of its versions.

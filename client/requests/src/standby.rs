@@ -174,7 +174,7 @@ impl Standby {
     /// # Errors
     /// No node replied within the client's time-out, or a node refused the request.
     pub async fn look(&mut self) -> Result<Option<&Standing>, Fault> {
-        let shown = match self.client.show(&self.name).await {
+        let shown = match self.client.show_lagging(&self.name).await {
             Ok(shown) => Some(shown),
             Err(error) if error.code == Code::NotFound => None,
             Err(error) => return Err(error.into()),

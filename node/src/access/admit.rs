@@ -20,6 +20,8 @@ pub enum Speaker {
     Json,
     /// A client that uploads a file.
     Uploader,
+    /// An agent that appends to a commit log.
+    Appender,
     /// A member of the cluster.
     Node(NodeId),
 }
@@ -29,7 +31,7 @@ pub enum Speaker {
 pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker, Refusal> {
     let level = view.state.level;
     let refuse = |message: String| Err(Refusal { code: RefusalCode::Protocol, message });
-    let Introduction { program, supports, member, uploads, .. } = match first {
+    let Introduction { program, supports, member, uploads, appends, .. } = match first {
         First::Introduction(introduction) => introduction,
         First::Greeting(greeting) => {
             return match admit(greeting, me, view)? {
@@ -41,7 +43,11 @@ pub fn admit_first(first: &First, me: &Identity, view: &View) -> Result<Speaker,
         }
     };
     let Some(Membership { cluster, level: theirs, from, to, .. }) = member else {
-        return Ok(if *uploads { Speaker::Uploader } else { Speaker::Json });
+        return Ok(match (uploads, appends) {
+            (true, _) => Speaker::Uploader,
+            (_, true) => Speaker::Appender,
+            _ => Speaker::Json,
+        });
     };
     let speaker = admit(&Greeting::Node { cluster: *cluster, from: *from, to: *to }, me, view)?;
     // The text is logged, and its sender may have no key.

@@ -5,7 +5,7 @@ use cairn_store::application::Report;
 use cairn_store::crash_point;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
-use cairn_store::meta::{Command, Entry, Rejection, Stamp, SteerCommand};
+use cairn_store::meta::{Command, Entry, LogCommand, Rejection, Stamp, SteerCommand};
 use cairn_store::steering::Rule;
 use openraft::error::{ClientWriteError, RaftError};
 
@@ -95,6 +95,7 @@ fn takes_space(command: &Command) -> bool {
         Command::Commit { commit, .. } => !commit.receipts.is_empty(),
         Command::Report { report, .. } => matches!(report, Report::Pin(_)),
         Command::Steer(SteerCommand::Set { rule: Rule::Retention(_) | Rule::Keep(_), .. }) => false,
+        Command::Log(command) => matches!(command, LogCommand::Open { .. }),
         Command::Steer(command) => !matches!(command, SteerCommand::Advance { .. }),
         Command::Register { .. }
         | Command::Save { .. }

@@ -7,9 +7,10 @@ use cairn_client_protocol::api::{Adopted, LoadRequest, Loaded, Progress};
 use cairn_client_protocol::key::Secret;
 use cairn_store::access::Who;
 use cairn_store::archive::ObjectReceipt;
-use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
+use cairn_store::id::{CommitLogId, CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::{Command, Reply};
 use cairn_store::name::Name;
+use cairn_store::plan::commit_log::Seal;
 use cairn_store::segment::{Epoch, Receipt, Version};
 use cairn_store::time::{LogTime, WallTime};
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,13 @@ pub trait Peer {
     async fn member_status() -> MemberStatus;
     /// Like `member_status`, with the boot id of its kernel. Since level 5.
     async fn machine_status() -> (MemberStatus, Option<Uuid>);
+    /// To the writer of a commit log: starts a fold, and returns the last confirmed record. `None` if the log is sealed
+    /// or missing. Since level 5.
+    async fn fold_log(log: CommitLogId) -> Option<u64>;
+    /// To a keeper: seals a commit log. `None` if the log is missing. Since level 5.
+    async fn seal_log(log: CommitLogId) -> Option<Seal>;
+    /// To a keeper: starts or continues to close a commit log, and waits briefly for a failure. Since level 5.
+    async fn close_log(log: CommitLogId) -> Result<(), cairn_client_protocol::api::Error>;
 }
 
 /// The facts about a member that change too often for the log.

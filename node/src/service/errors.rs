@@ -133,6 +133,7 @@ pub fn explain(core: &Core, name: &Name, rejection: &Rejection) -> Error {
         }
         Rejection::Denied(denial) => denied(denial),
         Rejection::Steer(rejection) => explain_steering(name, rejection),
+        Rejection::LogOpen | Rejection::LogChanged => Error::unavailable(format!("{name}: {rejection}")),
         Rejection::NotFounded => Error::unavailable("the cluster has not been created yet"),
         Rejection::AlreadyFounded
         | Rejection::ReceiptExpired

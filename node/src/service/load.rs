@@ -24,7 +24,7 @@ use super::step::{in_time, until};
 use super::{Service, WAIT_MAX};
 use crate::cluster::links::AskError;
 use crate::core::Core;
-use crate::raft::rpc;
+use crate::raft::{View, rpc};
 use crate::storage::RENEW_BEFORE;
 use crate::support::jobs::Meter;
 use crate::support::repeats::routine;
@@ -155,7 +155,7 @@ async fn run(
     for attempt in 1..=ATTEMPTS_MAX {
         // Each attempt gets a new deadline: the previous one may have taken hours.
         let deadline = core.env.clock.now() + request.wait;
-        let view = if request.stale { core.now() } else { core.cluster.read(deadline).await? };
+        let view = if request.stale { core.now() } else { look_up(core, request, details, deadline).await? };
         let segment = view.state.by_name(&request.name).ok_or_else(|| no_such_name(&request.name))?;
         let (version, record) = wanted(segment, request)?;
         crash_point!("load.begin");
@@ -211,6 +211,29 @@ async fn run(
         }
     }
     Err(busy(request))
+}
+
+/// Returns the current state. For a load of the newest version, that has every fsync which has returned (R25).
+async fn look_up(
+    core: &Core,
+    request: &LoadRequest,
+    details: LoadDetails,
+    deadline: Duration,
+) -> Result<View, Error> {
+    let view = core.cluster.read(deadline).await?;
+    let segment = view.state.by_name(&request.name).filter(|_| request.version.is_none() && !request.from_tier);
+    let Some((segment, log)) = segment.and_then(|segment| Some((segment.id, view.state.closable_log(segment.id)?)))
+    else {
+        return Ok(view);
+    };
+    if !log.is_open {
+        // If no keeper can replace the head, its holders or global storage may still deliver it.
+        let _ = core.logs.close(segment, deadline).await;
+    } else if !details.trusts_disk {
+        // Only agents trust the disk. Their standbys may lag, because a claim closes the log.
+        core.logs.fold(segment, deadline).await?;
+    }
+    Ok(core.now())
 }
 
 /// Maximum number of look-ups of a head that keeps moving or being removed.
@@ -292,6 +315,7 @@ impl Loading<'_> {
         crash_point!("claim.done");
         match reply {
             Err(Rejection::HeadMoved { .. }) => Ok(None),
+            Err(Rejection::LogOpen) => core.logs.close(segment.id, deadline).await.map(|()| None),
             // An earlier try addressed a registration that no longer exists, and may have claimed it.
             Err(Rejection::RequestMismatch) => {
                 let message = format!("{name} was removed and registered again since this request was first sent");

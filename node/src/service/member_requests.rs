@@ -7,9 +7,10 @@ use cairn_client_protocol::api::file::LoadDetails;
 use cairn_client_protocol::api::{Adopted, LoadRequest, Loaded, Progress};
 use cairn_client_protocol::key::Secret;
 use cairn_store::access::Who;
-use cairn_store::id::{CopyId, NodeId, RequestId, SegmentId};
+use cairn_store::id::{CommitLogId, CopyId, NodeId, RequestId, SegmentId};
 use cairn_store::meta::Command;
 use cairn_store::name::Name;
+use cairn_store::plan::commit_log::Seal;
 use cairn_store::segment::Version;
 use cairn_store::time::LogTime;
 use tarpc::context::Context;
@@ -173,6 +174,18 @@ impl Peer for PeerServer {
 
     async fn machine_status(self, _: Context) -> (MemberStatus, Option<Uuid>) {
         (apps::own_status(&self.0.core), self.0.core.env.boot_id)
+    }
+
+    async fn fold_log(self, _: Context, log: CommitLogId) -> Option<u64> {
+        self.0.core.logs.fold_here(log)
+    }
+
+    async fn seal_log(self, _: Context, log: CommitLogId) -> Option<Seal> {
+        self.0.core.logs.seal_here(log)
+    }
+
+    async fn close_log(self, _: Context, log: CommitLogId) -> Result<(), cairn_client_protocol::api::Error> {
+        Box::pin(self.0.core.logs.close_here(log)).await
     }
 
     async fn runs_agent(self, _: Context, name: Name) -> bool {

@@ -4,12 +4,13 @@
 //! - `synced`: keeps other processes from replacing the versions of `--sync`;
 //! - `series`: spares frequent patches the look-up;
 //! - `content`: the bytes of the new version; `inputs`: everything else that its copies need;
-//! - `patch`: applies a patch that the client hands over, or derives one from its file;
+//! - `patch`: applies a patch that the client hands over, or derives one from its file; `patcher`: its work on the disk;
 //! - `transfer`: makes the copies and replaces targets that fail; `pace` and `failures`: its records of them;
 //! - `targets`: finds the nodes that need only the changes;
 //! - `own`: makes the owner's copy;
 //! - `push`: makes the copy on one target;
 //! - `commit`: makes the copies a version;
+//! - `fold`: makes a version of the records in a commit log;
 //! - `global`: waits for global storage;
 //! - `inherit`: takes over a first save from a node that has stopped;
 //! - `space`: applies a lower `--keep` on full nodes;
@@ -19,12 +20,14 @@ mod checks;
 mod commit;
 mod content;
 mod failures;
+pub(crate) mod fold;
 mod global;
 mod inherit;
 mod inputs;
 mod own;
 mod pace;
 mod patch;
+mod patcher;
 mod push;
 mod series;
 mod settled;
@@ -196,6 +199,7 @@ impl Save {
         }
         self.check_rights()?;
         let state = self.inherit(state, deadline).await?;
+        let state = self.close_log(state, deadline).await?;
 
         // Make the refusal final, even if its cause goes away later.
         if let Err(error) = self.check(&state) {

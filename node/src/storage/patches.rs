@@ -77,6 +77,15 @@ impl Storage {
         found.unwrap_or_default().into_iter().rev().collect()
     }
 
+    /// Returns a local copy with the bytes of a version, preferably one that can take a patch.
+    pub async fn find_copy(&self, segment: SegmentId, version: Version, digest: Digest) -> Option<CopyId> {
+        let copies = self.copies_before(segment, version.next()).await.into_iter();
+        copies
+            .filter(|held| held.digest == digest)
+            .map(|held| held.copy)
+            .max_by_key(|copy| self.env.disk.can_patch(*copy))
+    }
+
     /// Returns the copy that `version` can be a patch of. The holder of the turn finds the result of the previous patch.
     pub async fn find_parent(&self, _turn: &PatchTurn, segment: SegmentId, version: Version) -> Option<Held> {
         self.copies_before(segment, version).await.into_iter().find(|held| self.env.disk.can_patch(held.copy))

@@ -35,6 +35,8 @@ pub struct Limits {
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
+    /// Minimum size of each file of a commit log, in bytes. Only the simulation changes it.
+    pub log_part_bytes: usize,
     /// Whether versions travel and are stored as patches. Only the simulation turns it off.
     pub uses_patches: bool,
     /// Disk space that saves leave free, in bytes (R17).
@@ -107,6 +109,7 @@ impl Default for Limits {
             busy_copies: 64,
             frequent_patches: 32,
             large_bytes: 8 << 20,
+            log_part_bytes: 1 << 20,
             uses_patches: true,
             reserve: 64 << 20,
             metadata: 1 << 30,

@@ -61,7 +61,7 @@ async fn find_for(transfers: &Transfers, ask: AskBackup, caller: &Caller) -> Res
 async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {
     match ask.of {
         BackupOf::Cluster => {
-            let state = transfers.cluster.read(transfers.env.clock.now() + ask.wait.min(WAIT_MAX)).await?.state;
+            let state = transfers.logs.read(&|_| true, transfers.env.clock.now() + ask.wait.min(WAIT_MAX)).await?;
             if state.phase() == Some(Phase::Loading) {
                 let half =
                     "the cluster is being restored and its metadata is incomplete; see `cairn cluster recovery`";

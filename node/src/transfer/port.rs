@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use cairn_client_protocol::wire::commit_log::KeepLog;
 use cairn_client_protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter, SmallPatchPush};
 use cairn_client_protocol::wire::ranges::{
     Follow, PROBE, RangePull, RangePush, RangesSupported, SmallPull, SmallPush,
@@ -15,6 +16,7 @@ use super::{Transfers, backup, patch, receive, relay, serve, small};
 use crate::access::admit::Speaker;
 use crate::access::gate::caller::Caller;
 use crate::cluster::snapshot;
+use crate::commit_log::keeper;
 use crate::env::Stream;
 use crate::storage::refusal;
 
@@ -41,6 +43,10 @@ pub async fn serve_connection(
             return Ok(());
         }
         caller.note_request();
+        if kind == KeepLog::NUMBER && is_member {
+            Box::pin(keeper::serve(&transfers.logs, stream, wire::decode(&body)?, caller)).await;
+            return Ok(());
+        }
         stream = serve_request(transfers, stream, kind, &body, caller).await?;
     }
 }

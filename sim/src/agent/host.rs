@@ -42,6 +42,7 @@ pub(super) struct SimHost {
     node: NodeName,
     /// The bytes of the cut that was just taken.
     cut: RefCell<Option<Vec<u8>>>,
+    parent: RefCell<Option<capture::Parent>>,
     /// Whether the agent is going back to an older version.
     is_going_back: Cell<bool>,
     /// Whether the state had a writer at its last inspection.
@@ -60,6 +61,7 @@ impl SimHost {
             node: site.machine.node_name()?,
             is_mounted: Cell::default(),
             cut: RefCell::default(),
+            parent: RefCell::default(),
             is_going_back: Cell::default(),
             was_open: Cell::default(),
             epoch: Cell::default(),
@@ -326,7 +328,9 @@ impl StateCapture for SimHost {
         if !self.is_mounted.get() {
             self.site.home.sync();
         }
-        Spooled::write(&self.site, bytes)
+        let mut staged = Spooled::write(&self.site, bytes)?;
+        staged.parent.clone_from(&self.parent.borrow());
+        Ok(staged)
     }
 
     async fn stage_copy(&self, may_be_open: bool) -> Result<Spooled, Fault> {
@@ -353,7 +357,19 @@ impl StateCapture for SimHost {
                 spool_file: is_local.then(|| staged.file.clone()),
             }
         });
-        client.save_from_memory(options).await
+        let bytes = options.source.bytes.clone();
+        client
+            .save_from_memory(options)
+            .await
+            .inspect(|outcome| drop(self.parent.replace(Some((outcome.saved.digest, bytes)))))
+    }
+
+    async fn set_appended(&self, staged: Spooled) {
+        self.parent.replace(staged.parent.as_ref().map(|(digest, _)| (*digest, staged.bytes.clone())));
+    }
+
+    async fn set_folded(&self, _head: Option<Digest>) {
+        self.parent.take();
     }
 
     fn set_saved(&self, _are_in_use: bool) {}

@@ -291,6 +291,7 @@ fn spec(rng: &SplitMix) -> Spec {
             busy_copies: rng.one_of([0, 4]),
             large_bytes: rng.one_of([8 << 10, u64::MAX]),
             frequent_patches: rng.one_of([0, 0, 1]),
+            log_part_bytes: 8 << 10,
             ..Limits::default()
         },
         raft: RaftTimes { snapshot_every: 60, log_kept: 20, ..RaftTimes::default() },

@@ -66,11 +66,13 @@ kinds!(
     Denied,
     Key,
     Steer,
+    LogOpen,
+    LogChanged,
 );
 
 /// Rejections that random runs never or rarely reach, each with the reason. The store's golden scripts and limit
 /// tests cover them.
-pub const UNMET: [(&str, &str); 13] = [
+pub const UNMET: [(&str, &str); 15] = [
     ("TooManyNodes", "needs a thousand members"),
     ("TooManyCopies", "needs a thousand lost copies of a version"),
     ("TooManyPins", "needs 64 pinned versions of a segment"),
@@ -84,4 +86,6 @@ pub const UNMET: [(&str, &str); 13] = [
     ("NoObject", "a random run has no global storage; the scenario `global` does"),
     ("Archived", "a random run has no global storage; the scenario `global` does"),
     ("MembersChanged", "a random run starts at the newest level; the scenario `upgrade` raises the level"),
+    ("LogOpen", "few random runs use --sync; the scenario `commit_log` claims an open log"),
+    ("LogChanged", "needs two keepers that close a commit log at once"),
 ];

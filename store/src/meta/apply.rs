@@ -4,6 +4,7 @@ mod access;
 mod application;
 mod archive;
 mod attributes;
+mod commit_log;
 mod copy;
 mod member;
 mod owner;
@@ -146,6 +147,7 @@ impl State {
             Command::As { .. } | Command::WhileOpen(_) => {
                 Err(Rejection::OutOfBounds("the number of a command's wrappers".into()))
             }
+            Command::Log(command) => self.change_log(command, now),
             Command::Access(command) => self.change_access(command),
             Command::Steer(command) => self.steer(command, now),
             Command::Report { segment, node, report, .. } => self.report(*segment, *node, *report, now),

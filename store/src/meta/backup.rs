@@ -143,15 +143,16 @@ impl Backup {
         Self { taken: self.taken, state: self.lowered_to(Level::SECOND) }
     }
 
-    /// Returns the state with at most this level, and without the records of level 4, which no restore uses.
+    /// Returns the state with at most this level, and without the records since level 4, which no restore uses.
     fn lowered_to(&self, level: Level) -> State {
-        let (uploads, measured, applications, inherited_mib) = Default::default();
+        let (uploads, measured, applications, inherited_mib, logs) = Default::default();
         State {
             level: self.state.level.min(level),
             uploads,
             measured,
             applications,
             inherited_mib,
+            logs,
             ..self.state.clone()
         }
     }

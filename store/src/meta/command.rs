@@ -5,6 +5,7 @@
 
 mod access;
 mod arguments;
+mod commit_log;
 mod level;
 mod steer;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::access::{AccessCommand, NewKey};
 pub use self::arguments::{Commit, Finding, Scope, Source};
+pub use self::commit_log::{Fold, LogCommand};
 pub use self::steer::{Kept, RollBack, SteerCommand};
 use crate::access::{NodeKeys, Who};
 use crate::application::Report;
@@ -433,4 +435,6 @@ pub enum Command {
         /// Whether the version is pinned from the start.
         pin: bool,
     },
+    /// Opens, folds or closes a commit log. Since level 5.
+    Log(LogCommand),
 }

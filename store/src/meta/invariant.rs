@@ -21,6 +21,11 @@ pub fn violations(state: &State) -> Vec<String> {
     for segment in state.segments.values() {
         check_segment(state, segment, &mut wrong);
     }
+    for (id, log) in &state.logs {
+        if state.segments.get(id).is_none_or(|segment| log.is_open && segment.epoch != log.epoch) {
+            wrong.push(format!("the commit log of segment {id} has outlived its epoch"));
+        }
+    }
     if !state.members.values().filter(|member| !member.up).map(|member| member.id).eq(state.down.keys().copied()) {
         wrong.push("the down-since times do not match the members that are down".into());
     }
@@ -264,7 +269,11 @@ fn check_step(old: &Segment, new: &Segment, after: &State, wrong: &mut Vec<Strin
         let owner = if is_rollback { old.last_owner() } else { old.owner };
         let deputy = after.applications.get(&new.id).and_then(|application| application.deputy);
         let is_deputy = deputy == Some((old.epoch, record.owner));
-        must(Some(record.owner) == owner || is_deputy, "a version was committed by a node that was not the owner");
+        let is_keeper = after.logs.get(&new.id).is_some_and(|log| log.keepers.contains(&record.owner));
+        must(
+            Some(record.owner) == owner || is_deputy || is_keeper,
+            "a version was committed by a node that was not the owner",
+        );
     }
 }
 

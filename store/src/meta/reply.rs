@@ -251,6 +251,12 @@ pub enum Rejection {
     /// A rule or an order of the segment prevents the command.
     #[error(transparent)]
     Steer(#[from] SteerRejection),
+    /// The head may lack confirmed records (R25). This reply is never stored.
+    #[error("the segment has an open commit log")]
+    LogOpen,
+    /// The commit log has ended, or the head has already had one.
+    #[error("the commit log has changed")]
+    LogChanged,
 }
 
 /// Reason why a segment's rules or its order do not allow a command.

@@ -4,6 +4,7 @@
 use crate::access::{Denial, Grant, KeyKind, KeyName, Names, PublicKey, Right, Who};
 use crate::id::{RequestId, SegmentId};
 use crate::level::Level;
+use crate::meta::LogCommand;
 use crate::meta::command::{AccessCommand, Command, Scope, SteerCommand};
 use crate::meta::state::State;
 use crate::name::Name;
@@ -132,6 +133,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         | Command::Lease { segment, .. }
         | Command::Renew { segment, .. }
         | Command::Release { segment, .. } => Need::Segment(Right::Claim, *segment),
+        Command::Log(LogCommand::Open { segment, .. }) => Need::Segment(Right::Save, *segment),
         Command::Report { segment, report, .. } => Need::Segment(report.right(), *segment),
         Command::Unregister { segment, .. } => Need::Segment(Right::Rm, *segment),
         Command::Steer(command) => match command {
@@ -182,6 +184,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         | Command::Retire { .. }
         | Command::Disown { .. }
         | Command::Lapse { .. }
+        | Command::Log(LogCommand::Fold(_) | LogCommand::Close { .. })
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }

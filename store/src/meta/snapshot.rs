@@ -12,6 +12,7 @@ use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::application::Application;
 use crate::archive::{Archive, Reach, Upload};
 use crate::attributes::Attributes;
+use crate::commit_log::CommitLog;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
@@ -92,6 +93,8 @@ enum Item {
     Application(SegmentId, Arc<Application>),
     /// Since level 4.
     Inherited(u64),
+    /// Since level 5.
+    Log(SegmentId, Arc<CommitLog>),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -120,10 +123,10 @@ impl State {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
             self.clone();
-        let Self { attributes, labels, steering, measured, uploads, applications, .. } = self.clone();
+        let Self { attributes, labels, steering, measured, uploads, applications, logs, .. } = self.clone();
         let head = Item::Head { cluster, time, revision, next_node };
         let nodes = members.len() + down.len() + removed.len() + tiers.len() + measured.len();
-        let names = segments.len() + epochs.len() + gone.len() + applications.len();
+        let names = segments.len() + epochs.len() + gone.len() + applications.len() + logs.len();
         let beside = leases.len() + archives.len() + attributes.len() + labels.len() + steering.len() + uploads.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
@@ -156,6 +159,7 @@ impl State {
             .chain(uploads.into_iter().map(|(id, upload)| Item::Upload(id, upload)))
             .chain(applications.into_iter().map(|(id, application)| Item::Application(id, application)))
             .chain(inherited.map(Item::Inherited))
+            .chain(logs.into_iter().map(|(id, log)| Item::Log(id, log)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -241,6 +245,7 @@ impl Loader {
             Item::Measured(id, bytes) => drop(self.state.measured.insert(id, bytes)),
             Item::Upload(id, upload) => drop(self.state.uploads.insert(id, upload)),
             Item::Application(id, application) => drop(self.state.applications.insert(id, application)),
+            Item::Log(id, log) => drop(self.state.logs.insert(id, log)),
             Item::Inherited(mib) => self.state.inherited_mib = mib,
             Item::Origin(origin) => self.state.origin = Some(Arc::new(origin)),
             Item::Floor(floor) => self.state.floor = floor,
@@ -278,6 +283,7 @@ impl Loader {
         let State { members, down, removed, origin, segments, leases, archives, tiers, names, epochs, gone, .. } =
             &self.state;
         match item {
+            Item::Log(id, _) => self.state.logs.contains_key(id),
             Item::Inherited(_) => self.state.inherited_mib > 0,
             Item::Origin(_) => origin.is_some(),
             Item::Floor(_) => self.state.floor != Epoch::default(),

@@ -11,6 +11,7 @@ use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::application::Application;
 use crate::archive::{Archive, Reach, Upload};
 use crate::attributes::Attributes;
+use crate::commit_log::CommitLog;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
@@ -93,6 +94,8 @@ pub struct State {
     pub steering: OrdMap<SegmentId, Arc<Steering>>,
     /// The record of each segment that has had an agent.
     pub applications: OrdMap<SegmentId, Arc<Application>>,
+    /// The commit log that each head belongs to, if any.
+    pub logs: OrdMap<SegmentId, Arc<CommitLog>>,
     /// The reported access of each member that has global storage configured.
     pub tiers: OrdMap<NodeId, Reach>,
     /// The last recorded background upload of each segment. It may have expired.
@@ -231,6 +234,7 @@ impl State {
         self.steering.remove(&id);
         self.applications.remove(&id);
         self.uploads.remove(&id);
+        self.logs.remove(&id);
         self.forget_details(id, |_| false);
     }
 

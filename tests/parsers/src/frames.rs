@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bincode::Options;
 use cairn_client_protocol::introduction::{self, First, Introduction};
+use cairn_client_protocol::wire::commit_log::{Append, KeepLog, LogReply, OpenLog};
 use cairn_client_protocol::wire::patches::{
     Changes, PatchAnswer, PatchPull, PatchPush, Predecessor, RangePushAfter, SmallPatchPush,
 };
@@ -88,6 +89,10 @@ fn stream(bytes: &[u8]) {
             PatchPush::NUMBER => decoded::<PatchPush>(&body),
             RangePushAfter::NUMBER => decoded::<RangePushAfter>(&body),
             SmallPatchPush::NUMBER => decoded::<SmallPatchPush>(&body),
+            OpenLog::NUMBER => decoded::<OpenLog>(&body),
+            KeepLog::NUMBER => decoded::<KeepLog>(&body),
+            Append::NUMBER => decoded::<Append>(&body),
+            LogReply::NUMBER => decoded::<LogReply>(&body),
             PatchAnswer::NUMBER => decoded::<PatchAnswer>(&body),
             PatchPull::NUMBER => decoded::<PatchPull>(&body),
             Changes::NUMBER => decoded::<Changes>(&body),

@@ -14,19 +14,14 @@ use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Kind, Version};
 use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
 
 use super::agent::Agent;
 use super::renewal::Keeper;
 use crate::host::{Clock, Host};
-use crate::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
+use crate::machine::{Event, Found, Held, Here, Mark, Print, Seen, Topic};
 
 /// Time-out for releasing the name.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
-/// Rest of a standby between two loads of a name that gets a version for each fsync, and the interval at which it checks
-/// the lease meanwhile.
-const SYNCED_REST: Duration = Duration::from_secs(1);
-const SYNCED_POLL: Duration = Duration::from_millis(200);
 
 /// Follows the agent's name in the cluster.
 pub(super) struct Follower<'a, H> {
@@ -48,16 +43,13 @@ impl<'a, H: Host> Follower<'a, H> {
     /// Looks up the name. With `wait`, first waits for it to change. With `path`, also classifies the local state.
     pub(super) async fn look(&self, wait: bool, path: bool) -> Event {
         let mut standby = self.standby.lock().await;
-        let rested_at = Instant::now() + SYNCED_REST;
+
         let looked = async {
             if wait {
                 standby.changed().await?;
             }
             standby.look().await?;
-            while wait && Instant::now() < rested_at && is_syncing(&standby) {
-                sleep(SYNCED_POLL).await;
-                standby.look().await?;
-            }
+
             Ok::<_, Fault>(())
         };
         if let Err(fault) = looked.await {
@@ -104,11 +96,6 @@ impl<'a, H: Host> Follower<'a, H> {
     pub(super) async fn set_used(&self) {
         self.standby.lock().await.set_applied(None);
     }
-}
-
-/// Returns whether an agent with `--sync` holds the lease.
-fn is_syncing(standby: &Standby) -> bool {
-    Origin::of(standby.labels()) == Origin::Synced && standby.known().is_some_and(|known| known.lease.is_some())
 }
 
 pub(super) fn output<H>(agent: &Agent<'_, H>) -> Output {

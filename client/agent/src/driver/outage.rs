@@ -70,7 +70,7 @@ impl<'a, H: Host> Outage<'a, H> {
     async fn works(&self) -> bool {
         self.agent.host.has_node()
             && self.agent.refusals.get().count <= REFUSALS_MAX
-            && self.probe.show(self.agent.name()).await.is_ok()
+            && self.probe.show_lagging(self.agent.name()).await.is_ok()
     }
 
     async fn name_deputy(&self, epoch: Epoch) -> Result<Option<Client>, Error> {

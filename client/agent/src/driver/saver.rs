@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::agent::{NO_OWN_ROOM, SYNCED_IN, is_synced_in};
 use cairn_client_protocol::api::file::{Recorded, ShowAttributes};
-use cairn_client_protocol::api::{Code, Error, SegmentDetail};
+use cairn_client_protocol::api::{Code, Error, SegmentDetail, SegmentSummary};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::connection::is_unknown_request;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
@@ -22,6 +22,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::agent::{Agent, Refusals};
+use super::commit_log::{Appended, Logs};
 use crate::host::{Fingerprint, Hook, Host, StagedState};
 use crate::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
 
@@ -44,6 +45,8 @@ struct Newest {
     snapshot_kind: Option<Kind>,
     /// The segment's labels, which include the origin of the last version that an agent saved.
     labels: Labels,
+    /// Whether a commit log has made the version. It may have a single copy, and a cut that was never confirmed.
+    is_fold: bool,
 }
 
 /// One save that the machine has asked for.
@@ -62,6 +65,7 @@ pub(super) struct SaveOrder {
 pub(super) struct Saver<'a, H> {
     agent: &'a Agent<'a, H>,
     newest: Mutex<Newest>,
+    logs: Logs<'a, H>,
     /// Whether `--after-save` has yet to run, for example to release a lock that `--before-save` took.
     is_hook_due: Cell<bool>,
     /// The fingerprint at the last inspection.
@@ -70,13 +74,27 @@ pub(super) struct Saver<'a, H> {
 
 impl<'a, H: Host> Saver<'a, H> {
     pub(super) fn new(agent: &'a Agent<'a, H>) -> Self {
-        Self { agent, newest: Mutex::default(), is_hook_due: Cell::default(), inspected: Cell::default() }
+        Self {
+            agent,
+            newest: Mutex::default(),
+            logs: Logs::new(agent),
+            is_hook_due: Cell::default(),
+            inspected: Cell::default(),
+        }
     }
 
     /// Records the newest version, its digest if known, and the segment's labels.
     pub(super) async fn begin(&self, version: Option<Version>, digest: Option<Digest>, labels: Labels) {
         self.agent.refusals.take();
-        *self.newest.lock().await = Newest { version, digest, labels, ..Newest::default() };
+        let mut newest = self.newest.lock().await;
+        let is_fold = newest.is_fold || self.logs.is_open();
+        self.logs.end(None).await;
+        *newest = Newest { version, digest, labels, is_fold, ..Newest::default() };
+    }
+
+    /// Ends the appends of a run.
+    pub(super) fn seal_log(&self) {
+        self.logs.seal();
     }
 
     /// Records the version that the command starts from, unless it or a newer one is already known.
@@ -84,7 +102,7 @@ impl<'a, H: Host> Saver<'a, H> {
         // A save that holds the lock would wait for the caller.
         let Ok(mut newest) = self.newest.try_lock() else { return };
         if newest.version < version {
-            *newest = Newest { version, labels: newest.labels.clone(), ..Newest::default() };
+            *newest = Newest { version, labels: newest.labels.clone(), is_fold: newest.is_fold, ..Newest::default() };
         }
         if newest.origin() == Origin::Synced && self.agent.config.settings.capture != Capture::Sync {
             tracing::warn!("the newest version was saved with --sync, and this agent runs without it");
@@ -133,9 +151,12 @@ impl<'a, H: Host> Saver<'a, H> {
     /// Returns whether another process has saved a version with other content than the agent's last one, or `None` if
     /// the cluster does not reply.
     async fn is_overtaken(&self) -> Option<bool> {
+        if self.logs.is_open() {
+            return Some(false);
+        }
         let SegmentDetail { summary, .. } = timeout(HEAD_TIMEOUT, show(self.agent)).await.ok()?.ok()?;
         let mut newest = self.newest.lock().await;
-        let is_overtaken = summary.head > newest.version && summary.digest != newest.digest;
+        let is_overtaken = !self.logs.is_open() && summary.head > newest.version && summary.digest != newest.digest;
         if is_overtaken {
             (newest.digest, newest.cut) = (None, None);
         }
@@ -153,20 +174,60 @@ impl<'a, H: Host> Saver<'a, H> {
     /// Saves the cut that was just taken, the state at the path, or the output of the snapshot command.
     pub(super) async fn save(&self, save: SaveOrder) -> Event {
         self.is_hook_due.set(true);
-        let saved = self.try_save(save, &mut *self.newest.lock().await).await;
+        let saved = self.save_version(save).await;
         if saved.is_ok() {
             self.agent.host.set_saved(self.takes_snapshot(save) || save.origin.cut_after().is_some());
         }
         saved.unwrap_or_else(Event::NotSaved)
     }
 
+    async fn save_version(&self, save: SaveOrder) -> Result<Event, Unsaved> {
+        let mut newest = self.newest.lock().await;
+        let Some(Appended { new }) = self.try_append(save, &mut newest).await? else {
+            return self.try_save(save, &mut newest).await;
+        };
+        // A look-up waits for a fold, and the fsyncs must not.
+        drop(newest);
+        let SegmentDetail { summary, .. } = show(self.agent).await?;
+        check_owned(&summary, save.epoch)?;
+        Ok(Event::Saved {
+            version: summary.head.unwrap_or_default(),
+            new: new.map(|(_, size)| size),
+            under_replicated: summary.under_replicated,
+        })
+    }
+
+    /// Appends a cut to the commit log. If that is impossible, closes the log and returns `None`.
+    async fn try_append(&self, save: SaveOrder, newest: &mut Newest) -> Result<Option<Appended>, Unsaved> {
+        let is_plain = save.live && save.cut && save.origin == Origin::Synced && save.ack.is_none();
+        if is_plain
+            && self.agent.deputy.borrow().is_none()
+            && let Some(appended) = self.logs.append().await.map_err(Unsaved::Failed)?
+        {
+            newest.version = newest.version.max(appended.new.map(|(version, _)| version));
+            return Ok(Some(appended));
+        }
+        if let Some(SegmentDetail { summary, labels, .. }) = self.logs.close(save.epoch).await.map_err(unsaved)? {
+            *newest = Newest { version: summary.head, labels, is_fold: true, ..Newest::default() };
+            check_owned(&summary, save.epoch)?;
+        }
+        Ok(None)
+    }
+
     /// Saves a cut that has the writes of all waiting fsyncs, and then lets them succeed (R23).
     pub(super) async fn commit_fsyncs(&self, epoch: Epoch) -> Result<Version, Unsaved> {
         let mut newest = self.newest.lock().await;
+        self.logs.open_if_busy(epoch).await;
         let before_cut = self.agent.host.fsyncs();
         let save =
             SaveOrder { epoch, ack: None, cut: true, origin: Origin::Synced, writer: Writer::Open, live: true };
-        self.try_save(save, &mut newest).await?;
+        if self.try_append(save, &mut newest).await?.is_none()
+            && let Event::Saved { version, new: Some(_), .. } = self.try_save(save, &mut newest).await?
+            && let Some(digest) =
+                newest.digest.filter(|_| is_synced_in(&newest.labels, epoch) && self.agent.deputy.borrow().is_none())
+        {
+            self.logs.set_saved(version, digest);
+        }
         self.agent.host.complete_fsyncs(before_cut);
         Ok(newest.version.unwrap_or_default())
     }
@@ -189,7 +250,8 @@ impl<'a, H: Host> Saver<'a, H> {
         let cut = agent.host.last_cut().filter(|_| save.cut && save.origin != Origin::Synced);
         for _ in 0..TRIES {
             let needs_version = save.origin.needs_version(newest.version.unwrap_or_default(), newest.origin())
-                || newest.lacks_guard(save);
+                || newest.lacks_guard(save)
+                || newest.is_fold;
             if !needs_version && cut.is_some() && cut == newest.cut && !newest.is_behind(agent).await? {
                 return Ok(newest.unchanged());
             }
@@ -310,6 +372,7 @@ impl Newest {
         self.version = Some(saved.version);
         self.digest = Some(saved.digest);
         self.size = Some(size);
+        self.is_fold = false;
         self.attributes = attributes;
         self.labels.extend(labels);
         self.labels.retain(|_, value| !value.is_empty());
@@ -325,11 +388,7 @@ impl Newest {
     async fn catch_up<H: Host>(&mut self, agent: &Agent<'_, H>, epoch: Epoch, kind: Kind) -> Result<bool, Unsaved> {
         let name = agent.name();
         let SegmentDetail { summary, labels, .. } = show(agent).await?;
-        // Compare epochs, not owner names: a node can be renamed, and every takeover raises the epoch.
-        if summary.epoch != epoch || summary.owner.is_none() {
-            let message = format!("the epoch of {name} is {}", summary.epoch);
-            return Err(Unsaved::Lost(Error::new(Code::Conflict, message).into()));
-        }
+        check_owned(&summary, epoch)?;
         if summary.head.is_none() && summary.kind != kind {
             let path = agent.config.settings.state.display();
             let message = format!("{path} is a {kind}, but {name} is registered as a {}", summary.kind);
@@ -379,10 +438,23 @@ async fn has_attributes<H: Host>(agent: &Agent<'_, H>, version: Version, digest:
 }
 
 async fn show<H: Host>(agent: &Agent<'_, H>) -> Result<SegmentDetail, Unsaved> {
-    agent.committer().show(agent.name()).await.map_err(|error| match error.code {
+    agent.committer().show(agent.name()).await.map_err(unsaved)
+}
+
+fn unsaved(error: Error) -> Unsaved {
+    match error.code {
         Code::NotFound => Unsaved::Lost(error.into()),
         _ => Unsaved::Failed(error.into()),
-    })
+    }
+}
+
+fn check_owned(summary: &SegmentSummary, epoch: Epoch) -> Result<(), Unsaved> {
+    // Compare epochs, not owner names: a node can be renamed, and every takeover raises the epoch.
+    if summary.epoch != epoch || summary.owner.is_none() {
+        let message = format!("the epoch of {} is {}", summary.name, summary.epoch);
+        return Err(Unsaved::Lost(Error::new(Code::Conflict, message).into()));
+    }
+    Ok(())
 }
 
 /// Refuses a snapshot of another kind than the segment, and an empty one in place of a version with content.

@@ -213,6 +213,15 @@ impl Series {
         }
     }
 
+    /// Lets the next patch apply to the last version of a commit log. The patch has all changes since the last confirmed
+    /// record, so it fits whether or not the close has included another one.
+    pub(super) fn set_folded(&mut self, head: Option<Digest>) {
+        self.parent = match (self.parent, head) {
+            (Parent::Known(_, size), Some(head)) => Parent::Known(head, size),
+            _ => Parent::Unread,
+        };
+    }
+
     /// Chooses the parent after a failed save.
     fn fail(&mut self, fault: &Fault) {
         self.failures = self.failures.saturating_add(1);

@@ -1,5 +1,6 @@
 //! A version of the state that is ready to be saved.
 
+use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,8 +10,9 @@ use cairn_client_files::tree::describe_file;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::spool::{SpoolFile, Spooled};
 use cairn_store::attributes::Attributes;
+use cairn_store::commit_log::RECORD_BYTES_MAX;
 use cairn_store::digest::Digest;
-use cairn_store::disk::open_regular;
+use cairn_store::disk::{decode_patch_file, encode_patch_file, open_regular};
 use cairn_store::segment::Kind;
 use tokio::task::spawn_blocking;
 
@@ -88,6 +90,23 @@ impl StagedState for Staged {
 
     fn attributes(&self) -> Option<&Attributes> {
         self.attributes.as_ref()
+    }
+
+    async fn record(&self, parent: Digest) -> Option<Arc<[u8]>> {
+        let path = match &self.content {
+            _ if self.parent != Some(parent) => return None,
+            Content::Memory(bytes) => return Some(Arc::clone(bytes)),
+            Content::Spooled(spooled) => spooled.path().to_owned(),
+        };
+        let read = spawn_blocking(move || {
+            let mut file = open_regular(&path).ok()?;
+            let length = Some(file.metadata().ok()?.len()).filter(|length| *length <= RECORD_BYTES_MAX)?;
+            let mut bytes = vec![0; usize::try_from(length).ok()?];
+            file.read_exact(&mut bytes).ok()?;
+            // PostgreSQL fills each new file of its log with zeros.
+            Some(encode_patch_file(&decode_patch_file(&bytes).ok()?.without_zeros().ok()?).ok()?.into())
+        });
+        read.await.ok()?
     }
 
     async fn digest(&self) -> Option<Digest> {

@@ -9,6 +9,7 @@ use cairn_client_mount::Fsyncs;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
+use cairn_store::digest::Digest;
 
 use super::LinuxHost;
 use crate::capture::staged::Staged;
@@ -87,6 +88,14 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
         self.damage.check()?;
         self.method.save(client, options).await
+    }
+
+    async fn set_appended(&self, staged: Staged) {
+        self.context.reader.set_appended(staged).await;
+    }
+
+    async fn set_folded(&self, head: Option<Digest>) {
+        self.context.reader.set_folded(head).await;
     }
 
     fn set_saved(&self, are_in_use: bool) {

@@ -283,7 +283,7 @@ impl Server {
 
     /// Checks with any node that `epoch` is still current and the name still has an owner.
     async fn check_owner(&self, latest: MachineStatus, epoch: Epoch, until: Instant) -> ControlReply {
-        let shown = Client::new(self.endpoints.clone(), left(until)).show(&self.name).await;
+        let shown = Client::new(self.endpoints.clone(), left(until)).show_lagging(&self.name).await;
         let name = &self.name;
         match shown {
             Ok(shown) if shown.summary.epoch == epoch && shown.summary.owner.is_some() => {
@@ -310,7 +310,7 @@ impl Server {
     /// Queries the local node for the newest version. Returns `None` if there is none yet.
     async fn head(&self, until: Instant) -> Result<Option<Version>, Error> {
         let node = self.endpoints.iter().take(1).cloned().collect();
-        match Client::new(node, left(until)).show(&self.name).await {
+        match Client::new(node, left(until)).show_lagging(&self.name).await {
             Ok(shown) => Ok(shown.summary.head),
             Err(error) if error.code == Code::NotFound => Ok(None),
             Err(error) => Err(error),

@@ -33,7 +33,7 @@ impl<'a> HeadStart<'a> {
     /// Fails with a retryable error while this host must not claim the name.
     pub(super) async fn check(&self) -> Result<(), Error> {
         let Self { client, name, node, .. } = *self;
-        let summary = client.show(name).await?.summary;
+        let summary = client.show_lagging(name).await?.summary;
         let Some(owner) = summary.owner.filter(|owner| owner != node) else { return Ok(()) };
         let is_up = client.nodes().await?.iter().any(|node| node.name == owner && node.state != NodeState::Down);
         // The owner of a name that only `cairn save` has written has no files.

@@ -11,6 +11,8 @@ use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
+use super::SegmentDetail;
+
 /// Label of the saves of `--sync`. Its value is the epoch, in which only the agent may save new content (R23).
 pub const SYNCED_IN: &str = "synced-in";
 
@@ -102,4 +104,24 @@ pub enum FormerOwner {
     /// It is dead or cut off, has nothing to save, or may not own the name.
     #[default]
     Gone,
+}
+
+/// A request to close the commit log of an epoch, if it is open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseLog {
+    /// The segment's name.
+    pub name: Name,
+    /// The agent's epoch.
+    pub epoch: Epoch,
+    /// Longest time to wait for a quorum and a keeper.
+    pub wait: Duration,
+}
+
+/// The reply to [`CloseLog`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedLog {
+    /// The segment after the close.
+    pub segment: SegmentDetail,
+    /// Whether its head is still the last version of that log.
+    pub is_head: bool,
 }

@@ -19,6 +19,9 @@ pub struct ShowSegment {
     pub name: Name,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
+    /// Whether the head may lack the last second of a commit log. The node then starts no fold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_lag: bool,
 }
 
 /// A request to remove a segment whose newest version has a known content. It is no field of

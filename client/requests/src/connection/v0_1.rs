@@ -51,7 +51,7 @@ pub(super) fn request(name: &str, body: Value, is_first_release: bool) -> Option
         ReleaseRequest::NAME => parse(body).map(|request| Old::Release { request }),
         RemoveNodeRequest::NAME => parse(body).map(|request| Old::RemoveNode { request }),
         RestoreRequest::NAME => parse(body).map(|request| Old::Restore { request }),
-        ShowSegment::NAME => parse(body).map(|ShowSegment { name, wait }| Old::Show { name, wait }),
+        ShowSegment::NAME => parse(body).map(|ShowSegment { name, wait, .. }| Old::Show { name, wait }),
         ListNodes::NAME => parse(body).map(|ListNodes { wait }| Old::Nodes { wait }),
         ListPeers::NAME => parse(body).map(|ListPeers { wait }| Old::Peers { wait }),
         ListRepairs::NAME => parse(body).map(|ListRepairs { wait }| Old::Repairs { wait }),

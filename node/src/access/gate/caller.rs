@@ -18,7 +18,7 @@ use crate::cluster::propose::denied;
 /// The log target of the audit log.
 pub const AUDIT: &str = "audit";
 /// The operations that an application may repeat every second. The audit log then only counts them.
-const FREQUENT: [&str; 4] = ["save", "upload", "load", "forward load"];
+const FREQUENT: [&str; 5] = ["save", "append", "upload", "load", "forward load"];
 
 /// A permit within a caller's fair share. `None` for a caller whose share is not limited.
 pub type Share = Option<OwnedSemaphorePermit>;

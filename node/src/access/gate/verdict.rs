@@ -244,7 +244,7 @@ mod tests {
     fn node_that_has_just_joined_a_closed_cluster_refuses_peers_without_a_key() {
         let (keys, view) = (keys(true), View::default());
         let door = Door::new(ME, &keys, &view, Duration::ZERO);
-        for speaker in [Speaker::Client, Speaker::Json, Speaker::Uploader, Speaker::Node(PEER)] {
+        for speaker in [Speaker::Client, Speaker::Json, Speaker::Uploader, Speaker::Appender, Speaker::Node(PEER)] {
             assert!(matches!(door.judge(speaker, Proof::None), KeyVerdict::Refuse(_)), "{speaker:?}");
         }
         assert!(matches!(door.judge(Speaker::Node(PEER), Proof::Socket), KeyVerdict::Refuse(_)));

@@ -1,6 +1,6 @@
 //! The requests about segments, each with the right that it needs.
 
-use cairn_client_protocol::api::agent::{SendReport, ShowFormerOwner, ShowSituation};
+use cairn_client_protocol::api::agent::{CloseLog, SendReport, ShowFormerOwner, ShowSituation};
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
@@ -72,7 +72,7 @@ impl Handle for ListApps {
 impl Handle for ShowSegment {
     async fn handle(self, service: &Service) -> Reply<Self> {
         let asked = Asked::new("show", &[Right::Watch]).on(&self.name);
-        service.guard(asked, service.show_segment(self.name, self.wait)).await
+        service.guard(asked, service.show_segment(self)).await
     }
 }
 
@@ -191,6 +191,14 @@ impl Handle for SendReport {
         let right: &[Right] = if self.report.right() == Right::Save { &[Right::Save] } else { &[Right::Claim] };
         let asked = service.change_of("agent report", right, &self.name, &mut self.request);
         service.guard(asked, service.record_report(self)).await
+    }
+}
+
+impl Handle for CloseLog {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::new("close log", &[Right::Save]).on(&self.name);
+        service.check(&asked.clone().needing(&[Right::Watch]))?;
+        service.guard(asked, service.close_log(self)).await
     }
 }
 

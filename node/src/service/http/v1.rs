@@ -11,6 +11,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use cairn_client_protocol::api::apps::ListApps;
+use cairn_client_protocol::api::short::ShowSegment;
 use cairn_client_protocol::api::steer::ShowSteering;
 use cairn_client_protocol::api::{Code, Error, PAGE_MAX};
 use cairn_client_requests::watch::News;
@@ -143,7 +144,7 @@ async fn segments(State(shared): State<HttpState>, RawQuery(query): RawQuery) ->
 async fn segment(State(shared): State<HttpState>, Path(name): Path<String>) -> Reply {
     check_names(&shared)?;
     let (service, name) = (shared.service(), name.parse::<Name>().map_err(invalid)?);
-    let detail = service.show_segment(name.clone(), WAIT).await?;
+    let detail = service.show_segment(ShowSegment { name: name.clone(), wait: WAIT, may_lag: true }).await?;
     let _alone = shared.browsing.lock().await;
     let steered = service.show_steering(ShowSteering { name, wait: WAIT }).await?;
     reply_concealing(&shared, &views::Detail::new(&detail, &service.list_nodes(WAIT).await?).steered(&steered))

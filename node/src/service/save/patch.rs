@@ -5,7 +5,7 @@
 //! derives the patch by comparing the file with its copy. Either way, the owner's stack then knows the changed pages,
 //! and the targets get only those.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use cairn_client_protocol::api::{Code, Error};
@@ -18,36 +18,20 @@ use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::patch::{Patch, PatchBuilder};
 use cairn_store::plan::patch::{changed_pages, is_hopeless, is_worth_sending};
-use cairn_store::segment::{Segment, Version, VersionRecord};
+use cairn_store::segment::Version;
 
 use super::content::{Content, SpoolFile, source_failed};
-use super::{Save, Target, no_room};
+use super::patcher::{Applied, Patcher, Prepared, Recorded, is_lost_parent};
+use super::{Save, Target};
 use crate::cluster::propose::needs_upgrade;
 use crate::env::{Disk, ReadAt};
-use crate::storage::patches::{Patched, SmallPatch};
-use crate::storage::reading::Reading;
-use crate::transfer::digest::PendingTable;
-use crate::transfer::fetch::{Fetch, Sources};
+use crate::storage::patches::SmallPatch;
 use crate::transfer::patch::{History, PatchSource};
-use crate::transfer::small::Small;
-
-/// The content of a save, and the owner's copy if that is a patch.
-pub(super) type Prepared = (Content, Option<Patched>);
 
 /// Number of blocks that are compared in one step.
 const BLOCKS_PER_STEP: usize = 4;
 /// Maximum number of new zeros in a patch that travels in one message, in bytes. They are hashed too.
 const SMALL_ZEROS_BYTES_MAX: u64 = 64 << 20;
-
-/// The result of a patch that the client has handed over.
-enum Applied {
-    /// A small version of a name that is not frequent. It goes through the journal, and needs no stack.
-    Small(Small),
-    Stacked(Box<Patched>),
-}
-
-/// A version in the replicated state.
-type Recorded<'a> = (&'a Segment, Version, &'a VersionRecord);
 
 impl Save {
     /// Returns the base that the client has named, if it exists and all members know bases (R18).
@@ -64,6 +48,7 @@ impl Save {
         parent: Digest,
     ) -> Result<Prepared, Error> {
         let Self { core, meter, .. } = self;
+        let patcher = Patcher { core, meter, is_frequent: self.is_frequent };
         let (segment, version, record) = self.check_parent(state, parent)?;
         let source = file.opened.clone();
         let read = match &file.small {
@@ -74,82 +59,30 @@ impl Save {
             read.map_err(|error| Error::new(Code::Invalid, format!("the patch is invalid: {error}")))?;
         // A patch that cannot be committed would still take space in the stack.
         self.plan(state, patch.size())?;
-        let is_small = self.is_stacked(patch.size()) && patch.new_zeros(record.size) <= SMALL_ZEROS_BYTES_MAX;
+        let is_small = patcher.is_stacked(patch.size()) && patch.new_zeros(record.size) <= SMALL_ZEROS_BYTES_MAX;
         let in_memory = file
             .small
             .filter(|_| is_small)
             .map(|file| Arc::new(SmallPatch { parent, patch: patch.clone(), file: file.bytes }));
-        let apply = |copy| self.apply_to(segment, copy, patch.clone(), (file.opened.clone(), data_at));
+        let apply = |copy| patcher.apply_to(segment, copy, patch.clone(), (file.opened.clone(), data_at));
         let predecessor = Predecessor { segment: segment.id, version };
         let mut patched = match self.apply_small(predecessor, in_memory.clone()).await.transpose() {
             Some(patched) => patched,
             None => {
                 let _kept = core.storage.keep(segment.id, version).await;
-                let own = core.storage.copies_before(segment.id, version.next()).await;
-                let own = own
-                    .iter()
-                    .filter(|held| held.digest == parent)
-                    .max_by_key(|held| core.env.disk.can_patch(held.copy));
-                match own {
-                    Some(own) => apply(own.copy).await,
+                match core.storage.find_copy(segment.id, version, parent).await {
+                    Some(own) => apply(own).await,
                     None => Err(ErrorKind::NotFound.into()),
                 }
             }
         };
         if patched.as_ref().is_err_and(is_lost_parent) {
             let _kept = core.storage.keep(segment.id, version).await;
-            // A fetch verifies the local copy, and replaces it if it is damaged.
-            let (transfers, request, limits) = (&core.transfers, self.request.request, core.limits.payload());
-            let (counted, from) = (false, Sources::Any);
-            let fetch = Fetch {
-                transfers,
-                request,
-                state,
-                segment,
-                version,
-                record,
-                limits,
-                counted,
-                trusts_disk: false,
-                from,
-            };
-            let obtained =
-                Box::pin(meter.while_queued(&core.env, fetch.obtain(self.deadline(), &Arc::default()))).await?;
-            patched = apply(obtained.copy).await;
+            let fetched = patcher.fetch(state, (segment, version, record), self.request.request, self.deadline());
+            patched = apply(fetched.await?).await;
         }
-        let (copy, applied) = patched.map_err(|error| match error.kind() {
-            ErrorKind::StorageFull => no_room(),
-            ErrorKind::InvalidInput => source_failed(&error.to_string()),
-            _ if is_lost_parent(&error) => Error::unavailable(format!("cannot patch this node's copy: {error}")),
-            _ => core.storage.storage_failed(&error, ""),
-        })?;
-        Ok(self.prepare(file.file, copy, applied, in_memory))
-    }
-
-    /// Describes the result of patching the copy `parent`.
-    fn prepare(&self, file: String, parent: CopyId, applied: Applied, small: Option<Arc<SmallPatch>>) -> Prepared {
-        let mut patched = match applied {
-            Applied::Small(small) => {
-                let file = SpoolFile { file, opened: Arc::new(small.clone()), small: Some(small) };
-                return (Content::whole(&self.core, file, false, &self.meter), None);
-            }
-            Applied::Stacked(patched) => *patched,
-        };
-        patched.is_frequent = self.is_frequent;
-        let opened = patched.content();
-        let source =
-            PatchSource::new(opened.clone(), Arc::new(opened.table().clone()), History::Stack(opened.clone()));
-        let patch = Some(PatchSource { small, is_frequent: self.is_frequent, ..source });
-        let table = PendingTable::known(opened.table().clone());
-        (
-            Content { file, is_private: false, opened, small: None, table, patch, unverified: Some(parent) },
-            Some(patched),
-        )
-    }
-
-    /// Returns whether a patched version of `size` bytes goes into a stack.
-    fn is_stacked(&self, size: u64) -> bool {
-        self.is_frequent || !self.core.transfers.is_small(size)
+        let (copy, applied) = patched.map_err(|error| patcher.explain(&error))?;
+        Ok(patcher.prepare(file.file, copy, applied, in_memory))
     }
 
     /// Applies a patch that is in memory, if a local copy can take it as it is.
@@ -183,35 +116,6 @@ impl Save {
         };
         Err(Error::new(Code::Conflict, format!("cannot patch {name} from the digest {parent}: {why}"))
             .hint("save the whole state, or load the newest version and patch that"))
-    }
-
-    /// Applies a patch to a local copy. Its data is in a file, from an offset on.
-    async fn apply_to(
-        &self,
-        segment: &Segment,
-        parent: CopyId,
-        patch: Patch,
-        (file, data_at): (Arc<dyn ReadAt>, u64),
-    ) -> io::Result<(CopyId, Applied)> {
-        let Self { core, meter, .. } = self;
-        if !self.is_stacked(patch.size()) {
-            let apply = move |disk: &Disk| apply_in_memory(disk, parent, &patch, file.as_ref(), data_at);
-            return core.env.on_disk(apply).await.map(|small| (parent, Applied::Small(small)));
-        }
-        let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(segment.id)).await;
-        let (mut patching, steps) = (core.storage.force_patch(turn, parent, patch, meter).await?, meter.clone());
-        let apply = move || {
-            let mut buffer = Vec::new();
-            for at in (data_at..file.size()).step_by(BLOCK_BYTES) {
-                buffer.resize(block_len(file.size() - at, 0), 0);
-                read_data(file.as_ref(), &mut buffer, at)?;
-                patching.append(&buffer)?;
-                steps.tick(1);
-            }
-            check_write_back(file.as_ref())?;
-            patching.finish().map(|patched| (parent, Applied::Stacked(Box::new(patched))))
-        };
-        meter.while_ticking(&core.env, core.env.blocking(apply)).await?
     }
 
     /// Compares the content with this node's copy of the predecessor. If little has changed, returns content that
@@ -295,36 +199,11 @@ impl Save {
     }
 }
 
-/// Applies a patch whose result has at most one block. This call blocks.
-fn apply_in_memory(disk: &Disk, parent: CopyId, patch: &Patch, file: &dyn ReadAt, data_at: u64) -> io::Result<Small> {
-    let (mut bytes, mut data) = (Vec::new(), vec![0; block_len(patch.data_bytes(), 0)]);
-    Reading::open(disk, parent)?.read(disk, 1, |block| bytes.write_all(block))?;
-    bytes.resize(block_len(patch.size(), 0), 0);
-    read_data(file, &mut data, data_at)?;
-    check_write_back(file)?;
-    patch.apply(0, &mut bytes, &mut data.as_slice()).ok_or(ErrorKind::InvalidInput)?;
-    Ok(Small::of(bytes.into()))
-}
-
-/// Reads data from a patch's file. Fails with `InvalidInput` if the file is unreadable or has changed.
-fn read_data(file: &dyn ReadAt, buffer: &mut [u8], at: u64) -> io::Result<()> {
-    let invalid = |error| io::Error::new(ErrorKind::InvalidInput, error);
-    match file.read_exact_at(buffer, at).and_then(|()| file.unchanged()).map_err(invalid)? {
-        true => Ok(()),
-        false => Err(io::Error::new(ErrorKind::InvalidInput, "the file changed while it was read")),
-    }
-}
-
 /// Returns a version of a name, or with `None` its newest.
 fn find<'a>(state: &'a State, name: &Name, version: Option<Version>) -> Option<Recorded<'a>> {
     let segment = state.by_name(name)?;
     let version = version.unwrap_or(segment.head);
     Some((segment, version, segment.versions.get(&version)?))
-}
-
-/// Returns whether an error means that the parent's copy is missing or damaged.
-fn is_lost_parent(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData)
 }
 
 /// The comparison of a new version with its parent.

@@ -38,6 +38,7 @@ impl Save {
         let has_previous =
             |view: &View| view.state.by_name(&request.name).is_some_and(|known| known.head >= previous);
         let view = core.env.timeout(APPLY_TIMEOUT, view.wait_for(has_previous)).await?.ok()?;
-        (view.state.level >= Level::PATCHES).then(|| view.state.clone())
+        (view.state.level >= Level::PATCHES && view.state.open_log(view.state.by_name(&request.name)?.id).is_none())
+            .then(|| view.state.clone())
     }
 }

@@ -4,6 +4,7 @@
 //! since. Such a client can only save a copy of the newest version.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_client_protocol::api::agent::is_synced_in;
 use cairn_client_protocol::api::{Code, Error};
@@ -12,7 +13,7 @@ use cairn_store::meta::State;
 
 use super::Save;
 use super::content::{SpoolFile, source_failed};
-use super::patch::Prepared;
+use super::patcher::Prepared;
 use crate::service::errors::no_such_name;
 use crate::transfer::small::Small;
 
@@ -29,6 +30,15 @@ impl Save {
         let message = format!("{} runs with --sync, and this save could replace a newer synced write", segment.name);
         let hint = r#"save "$CAIRN_STATE" with Cairn 0.4.0 or newer, or run `sync "$CAIRN_STATE"` instead"#;
         Err(Error::new(Code::Conflict, message).hint(hint))
+    }
+
+    /// Closes the name's commit log if nothing else refuses this save, and returns the state afterwards (R25).
+    pub(super) async fn close_log(&self, state: State, deadline: Duration) -> Result<State, Error> {
+        let logged =
+            state.by_name(&self.request.name).map(|segment| segment.id).filter(|id| state.open_log(*id).is_some());
+        let Some(segment) = logged.filter(|_| self.check(&state).is_ok()) else { return Ok(state) };
+        self.core.logs.close(segment, deadline).await?;
+        Ok(self.core.now().state)
     }
 
     /// Prepares a version with the content of the newest one.

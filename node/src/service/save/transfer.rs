@@ -3,6 +3,8 @@
 //!
 //! Dropping the [`Replication`] closes its channel, which cancels all of its tasks.
 
+mod renewal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +29,6 @@ use super::pace::Pace;
 use super::push::{Leg, legs, push_with_retries, until_lost, until_unneeded};
 use super::targets::preferred;
 use crate::cluster::planning::candidates;
-use crate::raft::rpc::{self, Renewal};
-use crate::storage::RENEW_BEFORE;
 use crate::storage::patches::Patched;
 use crate::transfer::catch_up::{SaveProgress, TrackedPush};
 use crate::transfer::push::{PushError, Pushing};
@@ -131,6 +131,23 @@ impl Replication {
             Some(Ok(table)) => Ok(table),
             _ => Err(Error::new(Code::Internal, "a copy was made before its digest was known")),
         }
+    }
+
+    /// Waits up to `limit` for the targets that `is_awaited` accepts.
+    pub(super) async fn linger(
+        &mut self,
+        limit: Duration,
+        is_awaited: impl Fn(&NodeId) -> bool,
+    ) -> Result<(), Error> {
+        let env = self.order.core.env.clone();
+        let deadline = env.clock.now() + limit;
+        while self.pending.iter().any(&is_awaited)
+            && let Some(Some(report)) =
+                env.timeout(deadline.saturating_sub(env.clock.now()), self.reports.recv()).await
+        {
+            self.take(report)?;
+        }
+        Ok(())
     }
 
     /// Returns the acknowledgement that the save has waited for.
@@ -375,40 +392,6 @@ impl Replication {
     fn others(&self) -> impl Iterator<Item = NodeId> {
         let me = self.order.core.me();
         self.receipts.keys().copied().filter(move |node| *node != me)
-    }
-
-    /// Renews the receipts that are about to expire (R1). Returns `false` if a holder had to be dropped.
-    async fn renew(&mut self) -> Result<bool, Error> {
-        let core = self.order.core.clone();
-        self.renewed_at = core.env.clock.now();
-        let time = core.now().state.time;
-        let soon = time.after(RENEW_BEFORE);
-        let old: Vec<Receipt> = self.receipts.values().copied().filter(|receipt| receipt.until < soon).collect();
-        let mut kept = true;
-        for Receipt { copy, node, until } in old {
-            let renewed = if node == core.me() {
-                core.storage.renew(copy, time).await
-            } else {
-                let ask = |peer: rpc::PeerClient| async move { peer.renew(rpc::context(), copy, time).await };
-                core.cluster.links.ask(node, core.limits.idle, ask).await.unwrap_or(Renewal::NotNow)
-            };
-            match renewed {
-                Renewal::Renewed(receipt) => drop(self.receipts.insert(node, receipt)),
-                // The old receipt is still valid. Renewal is retried later.
-                Renewal::NotNow if until >= time => {}
-                Renewal::Gone | Renewal::NotNow if node == core.me() => {
-                    let lost = "durability not reached: this node's own copy was lost during the save; nothing was committed";
-                    return Err(Error::new(Code::Durability, lost).hint("save again"));
-                }
-                Renewal::Gone | Renewal::NotNow => {
-                    self.receipts.remove(&node);
-                    self.give_up(node, "its copy was lost during the save");
-                    self.push_to_more();
-                    kept = false;
-                }
-            }
-        }
-        Ok(kept)
     }
 
     fn keep_own(&self, patched: Option<Patched>) {

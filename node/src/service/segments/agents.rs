@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::agent::{Deputy, SendReport, ShowSituation, Situation};
+use cairn_client_protocol::api::agent::{CloseLog, ClosedLog, Deputy, SendReport, ShowSituation, Situation};
 use cairn_store::application::Report;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
@@ -17,6 +17,20 @@ use crate::service::apps::assess;
 use crate::service::errors::{no_such_name, no_such_node};
 
 impl Service {
+    pub(crate) async fn close_log(&self, CloseLog { name, epoch, wait }: CloseLog) -> Result<ClosedLog, Error> {
+        let deadline = self.deadline(wait);
+        let state = self.core.cluster.read(deadline).await?.state;
+        if let Some(segment) = state.by_name(&name)
+            && state.open_log(segment.id).is_some_and(|log| log.epoch == epoch)
+        {
+            self.core.logs.close(segment.id, deadline).await?;
+        }
+        let state = self.core.now().state;
+        let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
+        let is_head = state.logs.get(&segment.id).is_some_and(|log| log.epoch == epoch && !log.is_open);
+        Ok(ClosedLog { segment: self.detail_in(&state, segment), is_head })
+    }
+
     pub(crate) async fn record_report(&self, request: SendReport) -> Result<bool, Error> {
         let SendReport { request: id, name, node, report, wait } = request;
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;

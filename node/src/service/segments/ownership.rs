@@ -18,6 +18,22 @@ use crate::service::step::{propose_step, until};
 
 impl Service {
     pub(crate) async fn claim_here(&self, request: ClaimRequest) -> Result<Claimed, Error> {
+        let deadline = self.deadline(request.wait);
+        let mut reply = self.propose_claim(&request, deadline).await?;
+        if reply == Err(Rejection::LogOpen) {
+            self.close_log_of(&request.name, deadline).await?;
+            reply = self.propose_claim(&request, deadline).await?;
+        }
+        self.claimed(&request, reply)
+    }
+
+    /// Closes the commit log for which a command was rejected (R25).
+    async fn close_log_of(&self, name: &Name, deadline: Duration) -> Result<(), Error> {
+        let segment = self.core.now().state.by_name(name).ok_or_else(|| no_such_name(name))?.id;
+        self.core.logs.close(segment, deadline).await
+    }
+
+    async fn propose_claim(&self, request: &ClaimRequest, deadline: Duration) -> Result<Reply, Error> {
         let (core, name) = (&self.core, &request.name);
         if core.cluster.profile.role == Role::Storage {
             let message = format!("{} is a storage-only node and cannot own segments", core.cluster.profile.name);
@@ -25,7 +41,6 @@ impl Service {
                 Error::new(Code::Conflict, message).hint("claim through an executor node; see `cairn node ls`")
             );
         }
-        let deadline = self.deadline(request.wait);
         // The step id covers the node and the arguments. The same request id is a different claim if its arguments
         // differ, or if another node now has this address.
         let asked = format!("{name} {} {:?} {:?}", core.me(), request.lease, request.if_epoch);
@@ -44,17 +59,17 @@ impl Service {
         if let Some(segment) = core.now().state.by_name(name) {
             let reply = core.cluster.propose_and_see(claim(first_of(segment), segment), deadline).await?;
             if !reply.as_ref().is_err_and(outdated) {
-                return self.claimed(&request, reply);
+                return Ok(reply);
             }
         }
         let state = core.cluster.read(deadline).await?.state;
         // An earlier try may have run either step. Their replies are remembered, including rejections.
         let answers = [second, first].map(|step| state.answer(step));
         if let Some(reply) = answers.into_iter().flatten().find(|reply| !reply.as_ref().is_err_and(outdated)) {
-            return self.claimed(&request, reply.clone());
+            return Ok(reply.clone());
         }
         let state = match request.create {
-            Some(kind) if state.by_name(name).is_none() => self.register(&request, kind, deadline).await?,
+            Some(kind) if state.by_name(name).is_none() => self.register(request, kind, deadline).await?,
             _ => state,
         };
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
@@ -63,13 +78,13 @@ impl Service {
         if state.answer(first).is_none() {
             let reply = core.cluster.propose_and_see(claim(first_of(segment), segment), deadline).await?;
             if !reply.as_ref().is_err_and(outdated) {
-                return self.claimed(&request, reply);
+                return Ok(reply);
             }
         }
         // The second step is final: a retry ends here too.
         let state = core.cluster.read(deadline).await?.state;
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
-        self.claimed(&request, core.cluster.propose_and_see(claim(second, segment), deadline).await?)
+        core.cluster.propose_and_see(claim(second, segment), deadline).await
     }
 
     /// Registers a name without a version, so that it can be claimed. Succeeds too if the name is already taken.
@@ -188,6 +203,10 @@ impl Service {
                     .await?
             }
         };
+        if reply == Err(Rejection::LogOpen) {
+            // The client retries.
+            self.close_log_of(name, deadline).await?;
+        }
         errors::answer(core, name, reply)
     }
 }

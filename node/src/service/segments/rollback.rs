@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_client_protocol::api::{self, Code, Error, Progress, Replica, Saved};
 use cairn_store::access::{Names, Right};
+use cairn_store::id::RequestId;
 use cairn_store::meta::{Command, Outcome, RollBack, State, SteerCommand};
 use cairn_store::segment::{Ack, CopyState, Receipt, Segment, VersionRecord};
 use futures::future::join_all;
@@ -35,6 +36,7 @@ impl Service {
         let _turn = meter.while_queued(&core.env, core.requests.names.wait(name)).await;
         let _transfer = meter.while_queued(&core.env, self.caller.transfer_share()).await;
         let state = self.read_steerable(self.deadline(*wait)).await?;
+        let state = meter.while_queued(&core.env, self.close_for_rollback(state, request, step)).await?;
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
         let (reply, receipts) = match state.answer(step) {
             Some(reply) => (reply.clone(), Vec::new()),
@@ -86,6 +88,29 @@ impl Service {
             bytes_sent: 0,
             archived: false,
         })
+    }
+
+    /// Closes the name's commit log, and returns the state afterwards. Without a lease, the rollback abandons a log that
+    /// cannot be closed (R25).
+    async fn close_for_rollback(
+        &self,
+        state: State,
+        request: &api::steer::RollBack,
+        step: RequestId,
+    ) -> Result<State, Error> {
+        let api::steer::RollBack { name, order, wait, .. } = request;
+        let logged = state.by_name(name).map(|segment| segment.id).filter(|id| state.open_log(*id).is_some());
+        let Some(segment) =
+            logged.filter(|id| state.answer(step).is_none() && (order.is_some() || state.lease(*id).is_none()))
+        else {
+            return Ok(state);
+        };
+        match self.core.logs.close_if_possible(segment, self.deadline(*wait)).await? {
+            Some(error) if order.is_some() => return Err(error),
+            Some(error) => tracing::warn!(%name, %error, "a rollback abandons a commit log"),
+            None => {}
+        }
+        Ok(self.core.now().state)
     }
 
     /// Asks every holder that is up for a twin. Fails with a code and the holders' reasons if there is none.

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_client_protocol::api::file::{Recorded, ShowAttributes};
+use cairn_client_protocol::api::short::ShowSegment;
 use cairn_client_protocol::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
 use cairn_client_views::Listing;
+use cairn_store::access::{Names, Right};
 use cairn_store::archive::key::Part;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
@@ -20,7 +22,12 @@ use crate::service::errors::{no_such_name, no_such_node};
 
 impl Service {
     pub(crate) async fn list_segments(&self, request: ListRequest) -> Result<Vec<SegmentSummary>, Error> {
-        let state = self.core.cluster.read(self.deadline(request.wait)).await?.state;
+        let is_listed = |name: &Name| {
+            name.as_str().starts_with(&request.prefix)
+                && Some(name) > request.after.as_ref()
+                && self.caller.may(Right::Watch, Names::One(name)).is_ok()
+        };
+        let state = self.core.logs.read(&is_listed, self.deadline(request.wait)).await?;
         let limit = request.limit.min(PAGE_MAX) as usize;
         let owner = match &request.owner {
             Some(name) => Some(state.node_named(name).ok_or_else(|| no_such_node(name))?.id),
@@ -63,8 +70,11 @@ impl Service {
     ///
     /// # Errors
     /// There is no quorum, or no such name.
-    pub async fn show_segment(&self, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
-        let state = self.core.cluster.read(self.deadline(wait)).await?.state;
+    pub async fn show_segment(
+        &self,
+        ShowSegment { name, wait, may_lag }: ShowSegment,
+    ) -> Result<SegmentDetail, Error> {
+        let state = self.core.logs.read(&|other| !may_lag && *other == name, self.deadline(wait)).await?;
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
         Ok(self.detail_in(&state, segment))
     }

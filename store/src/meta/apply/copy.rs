@@ -92,7 +92,7 @@ impl State {
         }
         let last = abandoned.state == CopyState::Durable && !record.durable().any(|c| self.stays(c.node));
         let lost_already = force && !holder.up;
-        if last && !lost_already {
+        if (last || self.is_last_keeper(id, abandoned.node)) && !lost_already {
             return Err(Rejection::LastCopy(version));
         }
         self.change_version(id, version, false, |record| {

@@ -104,6 +104,7 @@ impl State {
         if segment.head != head {
             return Err(Rejection::HeadMoved { head: segment.head });
         }
+        self.check_no_open_log(id)?;
         // Only a release can shorten the owner's lease.
         let held = self.lease(id).copied();
         let lease = match (lease.map(|span| Lease::given(self.time, span)), held) {
@@ -191,7 +192,8 @@ impl State {
             {
                 Err(Rejection::HeadMoved { head: segment.head })
             }
-            Scope::Segment | Scope::IfNewest(_) => self.check_unleased(segment),
+            Scope::Segment => self.check_unleased(segment),
+            Scope::IfNewest(_) => self.check_unleased(segment).and(self.check_no_open_log(id)),
             Scope::IfEmpty => {
                 self.check_unleased(segment)?;
                 // Only the registration's own epoch may undo it. A higher epoch means that the name was claimed

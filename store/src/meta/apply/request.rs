@@ -62,6 +62,7 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
         | Command::As { .. }
         | Command::WhileOpen(_)
         | Command::Steer(_)
+        | Command::Log(_)
         | Command::Access(_) => None,
     }
 }
@@ -154,7 +155,10 @@ impl State {
             return Err(Rejection::Restoring);
         }
         let reply = execute(self);
-        self.remember_answer(id, Answer { until, fingerprint, reply: reply.clone() });
+        // The node closes the log, and repeats the request.
+        if reply != Err(Rejection::LogOpen) {
+            self.remember_answer(id, Answer { until, fingerprint, reply: reply.clone() });
+        }
         reply
     }
 

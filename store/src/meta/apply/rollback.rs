@@ -50,6 +50,10 @@ impl State {
         if copies.is_empty() {
             return Err(SteerRejection::NoCopy(rollback.version).into());
         }
+        // Without a lease, a rollback abandons a log that no keeper can close (R25).
+        if self.lease(id).is_some() {
+            self.check_no_open_log(id)?;
+        }
         let VersionRecord { size, digest, wanted, .. } = **old;
         let (epoch, owner) = (segment.epoch, segment.last_owner().unwrap_or(old.owner));
         let record = VersionRecord {
@@ -86,6 +90,7 @@ impl State {
         self.put(segment);
         attributes.iter().for_each(|attributes| self.attach(id, version, attributes));
         self.label(id, version, &labels);
+        self.logs.remove(&id);
         self.change_application(id, |application| application.failing = None);
         Ok(Outcome::Committed { segment: id, version, epoch, digest, size })
     }

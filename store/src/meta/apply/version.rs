@@ -60,6 +60,7 @@ impl State {
         let copies = self.countable(&commit.receipts);
         check_enough(commit, &copies)?;
         let filing = self.check_filing(commit.ack, filing)?;
+        self.check_no_open_log(commit.segment)?;
 
         let mut segment = Segment::clone(segment);
         let version = segment.head.next();
@@ -87,6 +88,7 @@ impl State {
         self.retain(&mut segment);
         self.put(segment);
         self.file(commit.segment, version, filing);
+        self.logs.remove(&commit.segment);
         if let Some(attributes) = details.attributes {
             self.attach(commit.segment, version, attributes);
         }

@@ -215,5 +215,7 @@ fn rejection(rejection: &Rejection) -> usize {
         // Since version 8, which has a fixture of its own.
         Rejection::Key(_) => 49,
         Rejection::Steer(_) => 50,
+        Rejection::LogOpen => 51,
+        Rejection::LogChanged => 52,
     }
 }

@@ -1,6 +1,7 @@
 //! Runs the golden scripts.
 
 mod application;
+mod commit_log;
 mod keys;
 mod parse;
 mod print;

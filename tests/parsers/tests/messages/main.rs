@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use bincode::Options;
 use cairn_client_protocol::api::{CairnRequest, CairnResponse, FRAME_BYTES_MAX};
+use cairn_client_protocol::wire::commit_log::{Append, KeepLog, LogReply, OpenLog};
 use cairn_client_protocol::wire::patches::{
     Changes, PatchAnswer, PatchPull, PatchPush, RangePushAfter, SmallPatchPush,
 };
@@ -180,5 +181,6 @@ frames! {
     Greeting, Welcome, Push, PushAnswer, Sealed, PushDone, Pull, PullAnswer, AskBackup, BackupAnswer, AskWholeBackup,
     RangesSupported, RangePush, RangePull, HoleList, Ask, Checksums, Follow, Written, SmallPush, SmallPull,
     Upload, UploadAnswer, UploadEnd, UploadDone, Hold,
-    PatchPush, PatchAnswer, PatchPull, Changes, RangePushAfter, SmallPatchPush
+    PatchPush, PatchAnswer, PatchPull, Changes, RangePushAfter, SmallPatchPush,
+    OpenLog, KeepLog, Append, LogReply
 }

@@ -81,7 +81,7 @@ async fn keep_renewing(client: &Client, node: &NodeName, name: &Name, terms: mps
 
 /// Renews the lease of `node` in whichever epoch it has: the next agent claims the name before it starts its guard.
 async fn renew(client: &Client, node: &NodeName, name: &Name) -> Result<Option<Term>, Error> {
-    let shown = client.show(name).await?;
+    let shown = client.show_lagging(name).await?;
     if shown.summary.owner.as_ref() != Some(node) || shown.lease.is_none() {
         return Ok(None);
     }

@@ -6,10 +6,13 @@ use std::path::Path;
 
 use cairn_client_files::tree::image;
 use cairn_client_views as views;
+use cairn_node::commit_log::offline::LoggedVersion;
+use cairn_node::fsck::newest_state;
 use cairn_node::storage::reading::Reading;
 use cairn_node::storage::tars::{VerifiedCopy, is_image, write_tar};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder, block_len};
 use cairn_store::disk::{Allocation, CopyInfo, Disk, Found, ReadAt, SequentialFile, SmallCopy, open_object};
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use serde_json::json;
@@ -34,10 +37,16 @@ pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<u8, Failure> {
     }
     let (what, version, written) = if let (Some(name), Some(dir)) = (&args.name, &args.dir) {
         let folder = Folder::to_read(dir)?;
-        let (CopyInfo { version, copy, .. }, journalled) = find(&folder.disk, name, args.version.map(Version))?;
-        let written = match journalled {
-            Some(small) => write(&small, args),
-            None => Reading::open(&folder.disk, copy).and_then(|opened| write(&VerifiedCopy::new(opened.copy), args)),
+        let (CopyInfo { segment, version, copy, .. }, journalled) =
+            find(&folder.disk, name, args.version.map(Version))?;
+        let logged = if args.version.is_none() { find_logged(&folder.disk, segment) } else { None };
+        let (version, written) = match (logged, journalled) {
+            (Some((version, logged)), _) => (version, write(&logged, args)),
+            (None, Some(small)) => (version, write(&small, args)),
+            (None, None) => (
+                version,
+                Reading::open(&folder.disk, copy).and_then(|opened| write(&VerifiedCopy::new(opened.copy), args)),
+            ),
         };
         (format!("version {version} of {name}"), Some(version), written)
     } else {
@@ -59,6 +68,25 @@ pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<u8, Failure> {
         output::line(&json!(views::Document::new(&exported)).to_string());
     }
     Ok(0)
+}
+
+/// Returns the version that a commit log on this node would become, if that is newer than the node's copies.
+fn find_logged(disk: &Disk, segment: SegmentId) -> Option<(Version, LoggedVersion)> {
+    let open = || {
+        let found = disk.find_logs()?;
+        if found.iter().all(|log| log.last.is_some_and(|last| last.segment != segment)) {
+            return Ok(None);
+        }
+        let (state, _) =
+            newest_state(disk.dir(), &mut drop)?.ok_or_else(|| io::Error::other("the metadata is unreadable"))?;
+        let version = state.segments.get(&segment).map(|segment| segment.head.next());
+        Ok::<_, io::Error>(version.zip(LoggedVersion::open(disk, &found, &state, segment)?))
+    };
+    open()
+        .inspect_err(|error| {
+            output::note(&format!("warning: skipping a commit log, which may have newer writes: {error}"))
+        })
+        .ok()?
 }
 
 /// Opens an object, and verifies it if its name has a digest.

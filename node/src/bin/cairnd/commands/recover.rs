@@ -63,7 +63,7 @@ pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
     if former.is_new()? {
         return Err(recovered_already(&config, &former));
     }
-    let (backup, term) = former.read_metadata()?;
+    let (mut backup, term) = former.read_metadata()?;
     if awaits_restore(&backup) && left_behind(&config.dir).is_some() {
         return Err(recovered_already(&config, &former));
     }
@@ -73,12 +73,17 @@ pub(crate) fn run(args: &RecoverArgs, format: Format) -> Result<(), Failure> {
             .hint("start over from the same backup: run `cairnd init --adopt`, then `cairn meta restore`"));
     }
     let mut document = describe(&config, &former, &backup.state, term)?;
+    let known = former.fold_logs(&mut backup.state, true)?;
+    output::warn(&known, format);
     if args.dry_run {
         return print(&document, format, &[]);
     }
     if !args.yes {
         confirm(&document)?;
     }
+    let mut warnings = former.fold_logs(&mut backup.state, false)?;
+    warnings.retain(|warning| !known.contains(warning));
+    output::warn(&warnings, format);
     former.write_backup(&backup)?;
     let path = former.backup();
     former.set_aside()?;

@@ -6,18 +6,21 @@
 //!                metadata     the backup made from them
 //! ```
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use cairn_client_protocol::request_id::new_id;
 use cairn_client_requests::backup::read_backup;
 use cairn_node::cluster::identity::Identity;
+use cairn_node::commit_log::offline::LoggedVersion;
 use cairn_node::env::Clock;
 use cairn_node::env::real::SystemClock;
 use cairn_node::fsck::{Finding, newest_state};
 use cairn_store::disk::{FORMER, Found};
-use cairn_store::id::ClusterId;
+use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::meta::{Backup, Phase, State};
 use serde::Serialize;
 
@@ -146,6 +149,44 @@ impl Former {
         Ok((Backup { taken: SystemClock::default().wall(), state }, Some(term)))
     }
 
+    /// Turns the commit logs on this node into versions of `state`. Returns a warning for each open log that is not
+    /// here or is damaged. With `is_dry_run`, changes nothing.
+    pub(crate) fn fold_logs(&self, state: &mut State, is_dry_run: bool) -> Result<Vec<String>, Failure> {
+        let disk = &self.folder.disk;
+        let found = disk.find_logs()?;
+        let mut warnings = Vec::new();
+        let own = found.iter().filter_map(|log| Some(log.last?.segment));
+        for segment in own.chain(state.logs.keys().copied()).collect::<BTreeSet<_>>() {
+            let keepers =
+                state.logs.get(&segment).map_or_else(|| vec![self.identity.node], |log| log.keepers.clone());
+            let folded = LoggedVersion::open(disk, &found, state, segment).and_then(|version| {
+                match version.filter(|_| !is_dry_run) {
+                    Some(version) => version.commit(
+                        disk,
+                        state,
+                        self.identity.node,
+                        CopyId(new_id().0),
+                        SystemClock::default().wall(),
+                    ),
+                    None => Ok(()),
+                }
+            });
+            let (Err(error), Some(segment)) = (folded, state.segments.get(&segment)) else { continue };
+            let name = &segment.name;
+            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
+                return Err(Failure::io(format!("cannot store the newest writes of {name}"))(error));
+            }
+            let keepers: Vec<String> =
+                keepers.iter().filter_map(|node| Some(state.name_of(*node)?.to_string())).collect();
+            warnings.push(format!(
+                "the last fsyncs of {name} may be only in a commit log on {}, and {error}: \
+                 recover on one of those nodes, or run `cairnd export` there before it joins",
+                keepers.join(", ")
+            ));
+        }
+        Ok(warnings)
+    }
+
     /// Writes the metadata backup durably.
     pub(crate) fn write_backup(&self, backup: &Backup) -> Result<(), Failure> {
         let (path, draft) = (self.backup(), self.place().join("metadata.tmp"));
@@ -178,6 +219,14 @@ impl Former {
                 let free = names.map(|name| place.join(name)).find(|to| !to.exists());
                 relocate(&from, &free.ok_or(ErrorKind::AlreadyExists)?)?;
             }
+            let disk = &self.folder.disk;
+            let logs = disk.find_logs()?.into_iter().map(|found| found.files);
+            for part in logs
+                .flat_map(|files| (0..files.parts).map(move |number| disk.log_part(files.log, number)))
+                .filter(|part| part.exists())
+            {
+                relocate(&part, &place.join(part.file_name().unwrap_or_default()))?;
+            }
             Ok(())
         };
         moved().map_err(Failure::io(format!("cannot set {} aside", self.dir.display())))?;
@@ -194,7 +243,12 @@ impl Former {
         let backup = match self.read_metadata() {
             // The node was waiting for a restore, and the older cluster's backup still exists.
             Ok((backup, _)) if awaits_restore(&backup) => None,
-            Ok((backup, _)) => {
+            Ok((mut backup, _)) => {
+                // The new cluster adopts these copies, or lists them as unmatched.
+                let unfolded =
+                    self.fold_logs(&mut backup.state, false).unwrap_or_else(|failure| vec![failure.message]);
+                output::warn(&unfolded, format);
+                warnings.extend(unfolded);
                 self.write_backup(&backup)?;
                 Some(self.backup().display().to_string())
             }

@@ -10,10 +10,10 @@ use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, Incarnation, NodeId, RequestId, SegmentId, TierId};
 use cairn_store::level::Level;
-use cairn_store::meta::{AccessCommand, Commit, Finding, NewKey, Request, Scope, Source};
-use cairn_store::meta::{Kept, RollBack, SteerCommand};
-use cairn_store::node::NodeName;
-use cairn_store::node::{Profile, Role};
+use cairn_store::meta::{
+    AccessCommand, Command, Commit, Finding, Kept, NewKey, Request, RollBack, Scope, Source, SteerCommand,
+};
+use cairn_store::node::{NodeName, Profile, Role};
 use cairn_store::segment::{Ack, CopyState, Epoch, Kind, Receipt, Registration, Segment, Version, VersionRecord};
 use cairn_store::steering::{OrderStep, Placement, Retention, Rule, Rules, Task};
 use codeq::{Decode, Encode};
@@ -397,5 +397,6 @@ fn number(command: &Command) -> usize {
         Command::Uploading { .. } => 41,
         Command::Report { .. } => 42,
         Command::FirstTree { .. } => 43,
+        Command::Log(_) => 44,
     }
 }

@@ -160,6 +160,7 @@ pub(super) fn command(
             let incarnation = ids::incarnation(incarnation.map_or(node, |incarnation| ids::number('i', incarnation)));
             Command::Reach { node: ids::node(node), incarnation, reach }
         }
+        "log" => super::commit_log::command(words, now, printer),
         "report" => super::application::command(words, now),
         "uploading" => Command::Uploading {
             segment: ids::segment(words.id("segment", 'S')),
@@ -304,7 +305,7 @@ fn restore(verb: &str, words: &mut Words<'_>, backup: &Backup) -> Command {
     step.into()
 }
 
-fn commit(words: &mut Words<'_>, now: LogTime, printer: &mut Printer) -> Commit {
+pub(super) fn commit(words: &mut Words<'_>, now: LogTime, printer: &mut Printer) -> Commit {
     let labels = words.or("labels", "").split(',').filter_map(|label| label.split_once(':'));
     Commit {
         segment: ids::segment(words.id("segment", 'S')),
