@@ -8,10 +8,10 @@
 # mount  pgbench under --capture mount, beside PostgreSQL without an agent
 # large  lag and CPU time per version for scattered writes to a large file, beside a small one
 #
-# ROUND is the length of a round in seconds, SCALE is pgbench's, and FLAGS has further flags for the agents. TMPDIR
+# ROUND is the length of a round in seconds, SCALE and CLIENTS are pgbench's, and FLAGS has further flags for the agents. TMPDIR
 # needs 35 GiB on ext4. LOGS names a directory that receives the logs. A part that fails does not end the others.
 set -euo pipefail
-: "${ROUNDS:=3}" "${ROUND:=6}" "${SCALE:=8}" "${LARGE_MIB:=5120}" "${SMALL_MIB:=512}" "${FLAGS:=}"
+: "${ROUNDS:=3}" "${ROUND:=6}" "${SCALE:=8}" "${CLIENTS:=8}" "${LARGE_MIB:=5120}" "${SMALL_MIB:=512}" "${FLAGS:=}"
 
 all=(write sync mount large)
 . "$(dirname "$0")/patch-bench/parts.sh"
@@ -31,7 +31,7 @@ part_write() {
         bench small --size 4KiB --clients 1 --replicas 0 --seconds $(((ROUND + 2) / 3)) |
             jq '{ms: .etcd_one_client_p50_ms}' >> peer
     done
-    compare 'A synced write of 4 KiB, one writer' ms 'an etcd put' '≤ 2.5 × (1.5 ×)'
+    compare 'A synced write of 4 KiB, one writer' ms 'an etcd put' '≤ 0.8 × (0.4 ×)'
     cpu_row write
     stop_and_check agent app state
 }
@@ -46,7 +46,7 @@ part_sync() {
     succeeds ask_peer 'select pg_reload_conf()'
     has_standbys() { [ "$(ask_peer "select count(*) from pg_stat_replication where sync_state = 'sync'")" = 2 ]; }
     wait_for server has_standbys
-    compare_databases '`--sync`' 'two synchronous standbys' '≥ 0.6 × (1 ×)'
+    compare_databases '`--sync`' 'two synchronous standbys' "≥ 0.$((CLIENTS > 1 ? 9 : 8)) × (1.3 ×)"
 }
 
 part_mount() {
@@ -82,13 +82,13 @@ compare_databases() {
         with_cpu agent pgbench_round 5432 >> own
         pgbench_round 5433 >> peer
     done
-    compare "pgbench, 8 clients, $1" tps "$2" "$3"
+    compare "pgbench, $CLIENTS clients, $1" tps "$2" "$3"
     cpu_row transaction
     stop_and_check agent db state
 }
 
 pgbench_round() {
-    pgbench --no-vacuum --client 8 --time "$ROUND" --port "$1" | tee -a pgbench.log |
+    pgbench --no-vacuum --client "$CLIENTS" --time "$ROUND" --port "$1" | tee -a pgbench.log |
         awk '/actually processed/ { count = $NF } /^tps/ { printf "{\"count\": %d, \"tps\": %f}\n", count, $3 }'
     # The last save belongs to this round.
     sleep 1.5

@@ -1,6 +1,7 @@
 //! `--capture mount`: the agent serves a file system over the state while its command runs. `sync` adds `--sync`.
 
 mod bypass;
+mod commit_log;
 mod machine;
 mod sync;
 

@@ -1,4 +1,4 @@
-//! `--sync`: an fsync returns only when a version with a copy on another node is committed.
+//! `--sync`: an fsync returns only when another node has its data durably.
 
 use std::fs;
 

@@ -37,10 +37,11 @@ const PROGRAMS: [(&str, &dyn Program); 7] = [
 ];
 
 /// The losses that each program meets in turn, and whether the machine returns before a standby takes over.
-const LOSSES: [(Loss, bool); 6] = [
+const LOSSES: [(Loss, bool); 7] = [
     (Loss::Kill, false),
     (Loss::PowerCut, false),
     (Loss::Partition, false),
+    (Loss::Blackout, false),
     (Loss::PowerCut, true),
     (Loss::Kill, true),
     (Loss::Partition, false),
@@ -80,13 +81,15 @@ enum Loss {
     Kill,
     PowerCut,
     Partition,
+    /// All machines lose power, and return.
+    Blackout,
 }
 
 /// The results of one program.
 #[derive(Default, Deserialize, Serialize)]
 struct Tally {
     /// Number of each kind of [`Loss`].
-    losses: [u64; 3],
+    losses: [u64; 4],
     /// Losses after which the same machine continued.
     returns: u64,
     /// Leases that expired without a fault, as on a busy host. The records are checked after these too.
@@ -126,12 +129,15 @@ fn no_acknowledged_record_is_lost_with_a_machine() {
         }
     });
 
-    println!("| Program | Kills | Power cuts | Partitions | Returns | Expiries | Acknowledged | Missing | Passed |");
-    println!("|---|---|---|---|---|---|---|---|---|");
+    println!(
+        "| Program | Kills | Power cuts | Partitions | Blackouts | Returns | Expiries | Acknowledged | Missing | Passed |"
+    );
+    println!("|---|---|---|---|---|---|---|---|---|---|");
     let results = results.into_inner().unwrap();
     for (name, (tally, has_passed)) in &results {
-        let Tally { losses: [kills, cuts, partitions], returns, expiries, acknowledged, missing } = tally;
-        let cells = [kills, cuts, partitions, returns, expiries, acknowledged, missing].map(u64::to_string);
+        let Tally { losses: [kills, cuts, partitions, blackouts], returns, expiries, acknowledged, missing } = tally;
+        let cells =
+            [kills, cuts, partitions, blackouts, returns, expiries, acknowledged, missing].map(u64::to_string);
         println!("| {name} | {} | {has_passed} |", cells.join(" | "));
     }
     assert_eq!(results.iter().filter(|(_, (_, has_passed))| *has_passed).count(), chosen.len());
@@ -175,6 +181,11 @@ fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usi
             Loss::Kill => room.kill(lost),
             Loss::PowerCut => room.cut_power(lost),
             Loss::Partition => room.isolate(lost),
+            Loss::Blackout => {
+                room.cut_all_power();
+                owner.writer.end();
+                room.restore();
+            }
         }
         if returns {
             room.signal_agents(Signal::STOP);

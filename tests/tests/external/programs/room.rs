@@ -116,6 +116,15 @@ impl<'a> Room<'a> {
         disk.mount().unwrap();
     }
 
+    /// Cuts the power of all machines at once.
+    pub(super) fn cut_all_power(&mut self) {
+        (0..MACHINES).for_each(|index| drop(signal_machine(index, Signal::STOP)));
+        for index in 0..MACHINES {
+            self.cut_power(index);
+            self.network.heal().unwrap();
+        }
+    }
+
     pub(super) fn signal_agents(&self, signal: Signal) {
         self.agents.iter().flatten().for_each(|agent| agent.signal(signal));
     }
