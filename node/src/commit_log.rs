@@ -125,7 +125,7 @@ impl Logs {
         Some(log.state().confirmed).filter(|_| !log.is_sealed())
     }
 
-    /// Seals a log. `None` if it is missing, which says nothing about its records.
+    /// Seals a log. `None` if it is missing here; other keepers may still have its records.
     pub fn seal_here(&self, id: CommitLogId) -> Option<Seal> {
         Some(self.get(id)?.seal())
     }

@@ -11,7 +11,7 @@ pub struct Seal {
     pub is_recovered: bool,
 }
 
-/// Returns whether a keeper with this `seal` is known to have every confirmed record. `seals` has the replies so far,
+/// Returns whether a keeper with this `seal` is known to have every confirmed record. `seals` has the received replies,
 /// and `is_complete` means that no other keeper will reply.
 pub fn may_close(seal: Seal, seals: &[Seal], is_complete: bool) -> bool {
     let is_vouched = seals.iter().any(|other| !other.is_recovered && other.position <= seal.position);
