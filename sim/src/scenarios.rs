@@ -93,7 +93,7 @@ pub static ALL: &[Play] = &[
     play!(corrupt, Spec::default()),
     play!(blocks, Spec { executors: 5, ..chained() }),
     play!(patches, Spec { executors: 5, step: Duration::from_millis(2), ..Spec::default() }),
-    play!(commit_log, Spec { executors: 4, step: Duration::from_millis(5), ..Spec::default() }),
+    play!(commit_log, Spec { executors: 4, closed: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(series, frequent()),
     play!(sick_node, Spec { step: Duration::from_millis(5), ..Spec::default() }),
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),

@@ -5,7 +5,7 @@
 
 use cairn_store::access::{KeyKind, Right, Rights, Who};
 use cairn_store::meta::apply::Position;
-use cairn_store::meta::{AccessCommand, Command, Entry, Scope, Stamp, State, SteerCommand};
+use cairn_store::meta::{AccessCommand, Command, Entry, LogCommand, Scope, Stamp, State, SteerCommand};
 use cairn_store::name::Name;
 use cairn_store::steering::Rule;
 use cairn_store::time::{LogTime, WallTime};
@@ -60,6 +60,7 @@ fn needs<'a>(state: &'a State, command: &'a Command) -> (&'static [Right], Optio
         | Command::SaveWith { commit, .. }
         | Command::FirstTree { commit, .. } => (&[Right::Save], &commit.segment),
         Command::Pin { segment, .. } | Command::Unpin { segment, .. } => (&[Right::Save], segment),
+        Command::Log(LogCommand::Open { segment, .. }) => (&[Right::Save], segment),
         Command::Steer(SteerCommand::Set { segment, rule: Rule::Keep(_), .. }) => (&[Right::Save], segment),
         Command::Claim { segment, .. }
         | Command::Lease { segment, .. }
@@ -91,6 +92,7 @@ fn is_housekeeping(command: &Command) -> bool {
         | Command::Raise { .. }
         | Command::Describe { .. }
         | Command::Mark { .. }
+        | Command::Log(LogCommand::Fold(_) | LogCommand::Close { .. })
         | Command::Confirm { .. }
         | Command::Lose { .. }
         | Command::Retire { .. }
