@@ -96,6 +96,11 @@ pub static ALL: &[Play] = &[
     play!(commit_log, Spec { executors: 4, closed: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(series, frequent()),
     play!(sick_node, Spec { step: Duration::from_millis(5), ..Spec::default() }),
+    Play {
+        name: "unnoticed_sick_node",
+        spec: sick_node::unnoticed_spec,
+        scenario: || whole(sick_node::play_unnoticed),
+    },
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
     play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),

@@ -118,6 +118,11 @@ fn full_or_slow_node_delays_saves_no_more_than_a_dead_one() {
 }
 
 #[test]
+fn save_passes_a_hung_disk_before_its_client_gives_up() {
+    play("unnoticed_sick_node");
+}
+
+#[test]
 fn lost_copies_are_re_replicated_and_surplus_copies_deleted() {
     play("repair");
 }

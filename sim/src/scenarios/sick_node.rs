@@ -17,6 +17,9 @@ const SAVES: usize = 6;
 /// Time for all of them together.
 const SAVES_TIME_MAX: Duration = Duration::from_secs(15);
 
+/// The time-out of each save, which is that of an agent.
+const TIMEOUT: Duration = cairn_client_agent::driver::REQUEST_MAX;
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Full,
@@ -36,6 +39,18 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Plays one fault in a cluster whose `limits.down_after` exceeds the time-out of the saves.
+pub(super) async fn play_unnoticed(cluster: Cluster) -> anyhow::Result<()> {
+    save_during(&cluster, Fault::SlowCopies, false).await
+}
+
+/// Returns that cluster.
+pub(super) fn unnoticed_spec() -> Spec {
+    let mut spec = Spec { step: Duration::from_millis(5), ..Spec::default() };
+    spec.limits.down_after = 2 * TIMEOUT;
+    spec
+}
+
 async fn save_during(cluster: &Cluster, fault: Fault, is_leader: bool) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let [owner, follower] = &cluster.executors_without(&[&leader])[..] else { anyhow::bail!("expected three nodes") };
@@ -49,6 +64,7 @@ async fn save_during(cluster: &Cluster, fault: Fault, is_leader: bool) -> anyhow
     for _ in 0..SAVES {
         let bytes = cluster.rng.bytes(1 + cluster.rng.index(50_000));
         let mut save = Save::from(cluster.save_request(&format!("job/{owner}"))?);
+        save.save.wait = TIMEOUT;
         // A strict save of one replica has a spare node, and a default save has none.
         save.details.may_degrade = cluster.rng.below(2) == 0;
         save.save.replicas = if save.details.may_degrade { 2 } else { 1 };

@@ -16,6 +16,18 @@ const SYNC_RATE_MIN: u64 = 16 << 20;
 const SLOWDOWN_MAX: f64 = 16.0;
 const PUSH_RATE_MIN: f64 = (8 << 20) as f64;
 
+/// Time without progress after which a push has stalled, as a multiple of `limits.down_after`. A save takes equally
+/// long to give up a node that has lost power.
+const STALL_FACTOR: u32 = 2;
+/// A client's time-out lowers that time no further than this, because a busy disk can take seconds for one fsync.
+const HURRIED_LIMIT_MIN: Duration = Duration::from_secs(6);
+
+/// Returns the time without progress after which a push has stalled. The client gives up after `timeout` without
+/// progress, and a third of that time remains for the commit.
+pub fn stall_limit(down_after: Duration, timeout: Duration) -> Duration {
+    (down_after * STALL_FACTOR).min((timeout * 2 / 3).max(HURRIED_LIMIT_MIN))
+}
+
 /// The progress of a running push.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PushProgress {

@@ -5,15 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_store::id::NodeId;
-use cairn_store::plan::stall::{PushProgress, Stalls};
+use cairn_store::plan::stall::{PushProgress, Stalls, stall_limit};
 
 use super::inputs::CopyInputs;
 use crate::support::jobs::Meter;
 use crate::transfer::catch_up::PushCost;
-
-/// Time without progress after which a push has stalled, as a multiple of `limits.down_after`. A save takes equally
-/// long to give up a node that has lost power.
-const STALL_FACTOR: u32 = 2;
 
 /// The measurements of one save.
 #[derive(Default)]
@@ -49,7 +45,7 @@ impl Pace {
 
     /// Measures the `pending` pushes, and returns the targets that have newly stalled.
     pub(super) fn observe(&mut self, inputs: &CopyInputs, pending: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let CopyInputs { core, source, .. } = inputs;
+        let CopyInputs { core, request, source, .. } = inputs;
         let progress = |(node, meter): (&NodeId, &Arc<Meter>)| {
             let written = if source.patch.is_some() { meter.transferred() } else { meter.done() };
             (
@@ -58,7 +54,8 @@ impl Pace {
             )
         };
         let pushes: Vec<_> = self.meters.iter().filter(|(node, _)| pending.contains(node)).map(progress).collect();
-        let stalled = self.stalls.observe(core.env.clock.now(), core.limits.down_after * STALL_FACTOR, pushes);
+        let stalled =
+            self.stalls.observe(core.env.clock.now(), stall_limit(core.limits.down_after, request.wait), pushes);
         let before = std::mem::replace(&mut self.stalled, stalled);
         &self.stalled - &before
     }
