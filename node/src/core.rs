@@ -30,7 +30,6 @@ use crate::env::Env;
 use crate::global::GlobalStorage;
 use crate::raft::View;
 use crate::storage::Storage;
-use crate::support::frequency::Frequency;
 use crate::support::jobs::Jobs;
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
@@ -90,8 +89,6 @@ pub struct Requests {
     pub loads: Arc<Jobs<Loaded>>,
     /// Per-name locks that allow one save at a time.
     pub names: Turns<Name>,
-    /// The patches that clients have recently handed over.
-    pub patches: Frequency<Name>,
     /// Permits for requests that scan all segments.
     pub scanning: Arc<Semaphore>,
     /// Permits for the connections that `cluster peers` opens.
@@ -122,7 +119,6 @@ impl Core {
             saves: Arc::default(),
             loads: Arc::default(),
             names: Turns::default(),
-            patches: Frequency::default(),
             scanning: Arc::new(Semaphore::new(SCANS_MAX)),
             pinging: Semaphore::new(PINGS_MAX),
         };

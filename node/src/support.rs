@@ -3,9 +3,8 @@
 //! - [`limits`]: limits, time-outs and intervals; [`space`]: the latest measurement of free disk space;
 //! - [`jobs`]: work that outlives its request; [`stop`]: shutdown and faults; [`metrics`]: counters;
 //! - [`turns`]: a lock for each name or segment; [`repeats`]: keeps frequent events out of the logs;
-//! - [`frequency`]: counts recent events; `together`: one expensive answer for concurrent requests.
+//! - `together`: one expensive answer for concurrent requests.
 
-pub mod frequency;
 pub mod jobs;
 pub mod limits;
 pub mod metrics;

@@ -33,7 +33,7 @@ pub use fault::Failure;
 use crate::files::{File, Files, Loss};
 use crate::rng::SplitMix;
 use crate::spawn::Slowness;
-use forms::{Stacked, describe, noted};
+use forms::{Stacked, describe};
 use system::MemFileSystem;
 
 /// The disk of one machine. Clones share the same disk, which survives crashes.
@@ -305,11 +305,6 @@ impl MemDisk {
         self.info(copy).is_some() && self.has_files(copy)
     }
 
-    /// Whether a note stands in for the copy's `.toc`.
-    pub fn has_only_a_note(&self, copy: CopyId) -> bool {
-        self.file(copy, Part::Table).is_err() && self.note(copy).is_some()
-    }
-
     /// Returns every copy that has a `.toc`.
     pub fn copies(&self) -> BTreeSet<CopyId> {
         let state = self.system.state();
@@ -326,7 +321,7 @@ impl MemDisk {
     /// `.toc` or any of its bytes, and the journal would not bring them back.
     pub fn durable_digest(&self, copy: CopyId) -> Option<Digest> {
         // A start replaces the files of every copy in the journal, so a crash may have torn them.
-        self.digest_in_journal(copy).or_else(|| self.digest_in_files(copy)).or_else(|| self.digest_in_tail(copy))
+        self.digest_in_journal(copy).or_else(|| self.digest_in_files(copy))
     }
 
     fn digest_in_journal(&self, copy: CopyId) -> Option<Digest> {
@@ -356,36 +351,8 @@ impl MemDisk {
         digests.first().copied().filter(|_| digests.len() == 1)
     }
 
-    /// A crash may leave any of several `.tail` files. Each must lead to the note.
-    fn digest_in_tail(&self, copy: CopyId) -> Option<Digest> {
-        let info = self.note(copy)?;
-        let Position { stack, record } = info.position?;
-        let state = self.system.state();
-        let named = |path: PathBuf| state.files.durably_named(self.system.inside(&path).ok()?).cloned();
-        let (base, patches) = (named(self.disk.base(stack))?, named(self.disk.patches(stack))?);
-        let tails = state.files.after_crash(self.system.inside(&self.disk.tail(stack)).ok()?);
-        if tails.is_empty() || !tails.iter().all(|tail| noted(stack, tail, patches.clone(), true).contains(&info)) {
-            return None;
-        }
-        Some(Digest::of(&Stacked::open(base, patches, record, true).ok()?.bytes().ok()?))
-    }
-
     fn info(&self, copy: CopyId) -> Option<CopyInfo> {
-        self.file(copy, Part::Table).map_or_else(|_| self.note(copy), |toc| describe(&toc, copy))
-    }
-
-    /// Returns the note from which a start would bring a copy back.
-    fn note(&self, copy: CopyId) -> Option<CopyInfo> {
-        if self.open(&self.disk.quarantine_folder().join(format!("{copy}.toc"))).is_ok() {
-            return None;
-        }
-        let all = (copy, StackId(Uuid::nil()))..=(copy, StackId(Uuid::max()));
-        let stacks: Vec<StackId> = self.system.state().stacked.range(all).map(|(_, stack)| *stack).collect();
-        stacks.into_iter().find_map(|stack| {
-            let (tail, patches) =
-                (self.open(&self.disk.tail(stack)).ok()?, self.open(&self.disk.patches(stack)).ok()?);
-            noted(stack, &tail, patches, false).into_iter().find(|info| info.copy == copy)
-        })
+        describe(&self.file(copy, Part::Table).ok()?, copy)
     }
 
     fn position(&self, copy: CopyId) -> Option<Position> {

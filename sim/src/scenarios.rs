@@ -94,7 +94,7 @@ pub static ALL: &[Play] = &[
     play!(blocks, Spec { executors: 5, ..chained() }),
     play!(patches, Spec { executors: 5, step: Duration::from_millis(2), ..Spec::default() }),
     play!(commit_log, Spec { executors: 4, closed: true, step: Duration::from_millis(5), ..Spec::default() }),
-    play!(series, frequent()),
+    play!(series, Spec { step: Duration::from_millis(2), ..Spec::default() }),
     play!(sick_node, Spec { step: Duration::from_millis(5), ..Spec::default() }),
     Play {
         name: "unnoticed_sick_node",
@@ -158,12 +158,6 @@ fn tiered(who: Tiered) -> Spec {
 fn chained() -> Spec {
     let spec = Spec { step: Duration::from_millis(2), ..Spec::default() };
     Spec { limits: Limits { large_bytes: 2 << 20, uses_patches: false, ..spec.limits }, ..spec }
-}
-
-/// Returns a cluster in which every patched name counts as frequent.
-fn frequent() -> Spec {
-    let spec = Spec { step: Duration::from_millis(2), ..Spec::default() };
-    Spec { limits: Limits { frequent_patches: 0, ..spec.limits }, ..spec }
 }
 
 /// Returns a cluster in which a patched state of a few blocks counts as large.

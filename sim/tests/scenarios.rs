@@ -58,7 +58,7 @@ fn only_changed_pages_travel_and_stacks_survive_power_cuts_and_damage() {
 }
 
 #[test]
-fn frequent_patches_need_no_files_and_survive_power_cuts() {
+fn rapid_patches_pass_a_silent_holder_and_survive_power_cuts() {
     play("series");
 }
 

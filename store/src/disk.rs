@@ -12,7 +12,7 @@
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
 //! <dir>/segments/00…ff/<copy-id>.toc    its description and block table
 //! <dir>/segments/<stack>.base, .patches the bytes of patched copies, which have a `.toc` but no `.seg`
-//! <dir>/segments/<stack>.tail           marks the recent patches whose copies have no `.toc` yet
+//! <dir>/segments/<stack>.tail           left by 0.3.0: marks patches whose copies have no `.toc`
 //! <dir>/segments/<id>.journal           recent small copies whose files are not durable yet
 //! <dir>/segments/<log>.<n>.commits      the records of a commit log
 //! <dir>/segments/<id>.tar               the tar stream of an image, for a load; it is no copy

@@ -5,6 +5,8 @@
 //! and drops it if another append follows. A member that has just proposed or read waits for its notices, and gets them at
 //! once.
 
+mod frequency;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +15,7 @@ use cairn_store::id::NodeId;
 use futures::{Stream, StreamExt, stream};
 
 use crate::env::Clock;
-use crate::support::frequency::Frequency;
+use frequency::Frequency;
 
 /// Longest delay of a notice.
 const DELAY_MAX: Duration = Duration::from_millis(20);

@@ -109,7 +109,7 @@ impl Links {
             env,
             identity,
             handshake: limits.handshake,
-            commit_notices: CommitNotices::new(limits.frequent_patches),
+            commit_notices: CommitNotices::new(limits.busy_commits),
             supports,
             view,
             kept: Mutex::default(),

@@ -2,7 +2,6 @@
 //!
 //! - `checks`: refuses a save before any work;
 //! - `synced`: keeps other processes from replacing the versions of `--sync`;
-//! - `series`: spares frequent patches the look-up;
 //! - `content`: the bytes of the new version; `inputs`: everything else that its copies need;
 //! - `patch`: applies a patch that the client hands over, or derives one from its file; `patcher`: its work on the disk;
 //! - `transfer`: makes the copies and replaces targets that fail; `pace` and `failures`: its records of them;
@@ -29,7 +28,6 @@ mod pace;
 mod patch;
 mod patcher;
 mod push;
-mod series;
 mod settled;
 mod space;
 mod synced;
@@ -99,20 +97,9 @@ impl Service {
         let begin = |meter: Arc<Meter>| async move {
             let (Service { core, caller }, begun) = (&service, service.core.env.clock.now());
             let _job = caller.job_share()?;
-            let is_busy =
-                || core.requests.patches.is_frequent(request.name.clone(), core.limits.frequent_patches, begun);
-            // An application waits for each save that needs a replica, so those are treated alike at any rate.
-            let is_frequent = details.parent.is_some() && (details.needs_replica || is_busy());
             let inline = inline.map(Bytes::from_owner);
-            let save = Save {
-                core: core.clone(),
-                caller: caller.clone(),
-                request: request.into(),
-                details,
-                inline,
-                is_frequent,
-                meter,
-            };
+            let save =
+                Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, inline, meter };
             let saved = save.run().await.map_err(|error| match save.details.needs_replica {
                 true => Error { hint: error.hint.map(|hint| hint.replace(FEWER_REPLICAS, "")), ..error },
                 false => error,
@@ -163,8 +150,6 @@ struct Save {
     details: SaveDetails,
     /// The content, if the request has carried it.
     inline: Option<Bytes>,
-    /// Whether this is a patch of a frequent name.
-    is_frequent: bool,
     meter: Arc<Meter>,
 }
 
@@ -178,13 +163,6 @@ impl Save {
             );
         }
         let _turn = meter.while_queued(&core.env, core.requests.names.wait(&request.name)).await;
-        let tried = match self.continue_series().await {
-            Some((state, Err(error))) if !error.retryable && error.outcome == api::Outcome::None => {
-                Some((state.members, error))
-            }
-            Some((_, ended)) => return ended,
-            None => None,
-        };
         let permit = self.permit().await?;
         let deadline = self.deadline();
         let state = core.cluster.read(deadline).await?.state;
@@ -194,8 +172,7 @@ impl Save {
             return self.archived(done).await;
         }
         if let Some(refusal) = self.refused(&state) {
-            // After the shortcut, the stored reply may be this try's own.
-            return Err(tried.and_then(|_| self.check(&state).err()).unwrap_or(refusal));
+            return Err(refusal);
         }
         self.check_rights()?;
         let state = self.inherit(state, deadline).await?;
@@ -205,11 +182,7 @@ impl Save {
         if let Err(error) = self.check(&state) {
             return self.rule_out(error).await;
         }
-        let attempted = match tried.filter(|(members, _)| *members == state.members) {
-            Some((_, error)) => Err(error),
-            None => self.attempt(&state, deadline, permit).await,
-        };
-        match attempted {
+        match self.attempt(&state, deadline, permit).await {
             Err(error) if !error.retryable && error.outcome == api::Outcome::None => {
                 if Box::pin(self.lower_keep(&state, &error)).await {
                     return Err(Error { code: Code::Unavailable, retryable: true, ..error });
@@ -313,7 +286,8 @@ impl Save {
         match self.details {
             SaveDetails { may_degrade: false, .. } => Tolerance::Strict,
             SaveDetails { parent: None, .. } => Tolerance::Single,
-            SaveDetails { parent: Some(_), .. } => Tolerance::Series,
+            SaveDetails { needs_replica: false, .. } => Tolerance::Series,
+            SaveDetails { needs_replica: true, .. } => Tolerance::Fsync,
         }
     }
 

@@ -33,8 +33,6 @@ pub struct Patching {
 /// A patched version that can be read, but is not yet a copy.
 pub struct Patched {
     version: Unpublished,
-    /// Whether the version will probably be replaced before it needs a `.toc`.
-    pub is_frequent: bool,
     _held: (PatchTurn, (Room, Promise)),
 }
 
@@ -176,13 +174,8 @@ impl Storage {
 
     /// Makes a patched version durable, publishes it as the copy that `toc` describes, and returns its receipt.
     pub async fn publish_patched(&self, patched: Patched, toc: Toc) -> io::Result<Receipt> {
-        let Patched { version, is_frequent, _held } = patched;
-        let secret = is_frequent.then(|| self.env.uuid());
-        let publish = move |disk: &Disk, toc: &Toc| match secret {
-            Some(secret) => disk.publish_noted(version, toc, secret),
-            None => disk.publish_patched(version, toc),
-        };
-        let receipt = self.publish_with(toc, publish).await?;
+        let Patched { version, _held } = patched;
+        let receipt = self.publish_with(toc, move |disk, toc| disk.publish_patched(version, toc)).await?;
         self.metrics.patches.inc();
         Ok(receipt)
     }
@@ -209,7 +202,7 @@ impl Patching {
 
     /// Completes the patch.
     pub fn finish(self) -> io::Result<Patched> {
-        Ok(Patched { version: self.writer.finish()?, is_frequent: false, _held: self.held })
+        Ok(Patched { version: self.writer.finish()?, _held: self.held })
     }
 }
 

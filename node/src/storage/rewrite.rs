@@ -11,7 +11,6 @@ use cairn_store::crash_point;
 use cairn_store::disk::{Allocation, CopyInfo, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{EDITS_MAX, PatchBuilder};
-use cairn_store::plan::patch::TAIL_GRACE_BYTES;
 
 use super::Storage;
 use super::in_use::Hold;
@@ -26,8 +25,6 @@ const BLOCKS_PER_STEP: usize = 16;
 const CATCH_UPS_MAX: usize = 8;
 /// A new stack has caught up once it lacked at most this many bytes.
 const CAUGHT_UP_BYTES: u64 = 256 << 10;
-/// Compactions wait only on a node that has room for this many graces.
-const GRACES_MIN: u64 = 4;
 
 impl Storage {
     /// Returns the file of a copy for an application. A patched copy becomes plain first.
@@ -44,13 +41,6 @@ impl Storage {
         self.discard(written).await;
         made?;
         self.env.on_disk(hand_out).await?.ok_or_else(|| ErrorKind::NotFound.into())
-    }
-
-    /// Takes a stack that is due for compaction.
-    pub fn next_to_compact(&self) -> Option<StackId> {
-        let room = GRACES_MIN * TAIL_GRACE_BYTES;
-        let has_room = self.fits(room) && self.leaves_reserve(room, self.space.seen().free);
-        self.env.disk.next_to_compact(if has_room { TAIL_GRACE_BYTES } else { 0 })
     }
 
     /// Gives the newest committed copy of a stack a new base. Fails like [`Storage::hand_out`].

@@ -29,9 +29,8 @@ pub struct Limits {
     pub small_bytes: u64,
     /// Number of copies in one part of the journal from which their files are deferred. Only the simulation changes it.
     pub busy_copies: usize,
-    /// Number of patches within one to two seconds from which a name counts as *frequent*, and of commits from which a
-    /// leader delays its notices. Only the simulation changes it.
-    pub frequent_patches: usize,
+    /// Number of commits within one to two seconds from which a leader delays its notices. Only the simulation changes it.
+    pub busy_commits: usize,
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
@@ -107,7 +106,7 @@ impl Default for Limits {
             rate_min: 64 << 10,
             small_bytes: SMALL_BYTES_MAX,
             busy_copies: 64,
-            frequent_patches: 32,
+            busy_commits: 32,
             large_bytes: 8 << 20,
             log_part_bytes: 1 << 20,
             uses_patches: true,

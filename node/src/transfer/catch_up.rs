@@ -27,12 +27,10 @@ pub const PARENT_TIME: Duration = Duration::from_secs(600);
 const NEXT_ROUND_WITHIN: Duration = Duration::from_secs(5);
 /// Time for which a save that may degrade waits for a node without the previous version, after another has its copy.
 const NEWCOMER_WAIT: Duration = Duration::from_secs(1);
-/// The same for a frequent name and any node. Its application waits for each save, and the node may have lost power.
-const FREQUENT_WAIT: Duration = Duration::from_millis(250);
 /// Maximum number of finished rounds that are remembered.
 const FINISHED_MAX: usize = 4096;
 
-/// This node's pushes of patched versions that are large or frequent.
+/// This node's pushes of patched versions that are large, or for which an fsync waits.
 #[derive(Clone)]
 pub struct CatchUps {
     env: Env,
@@ -84,8 +82,8 @@ pub struct PushCost {
 impl PushCost {
     /// Returns whether the target is catching up, if the save has `waited` for it since another target got its copy.
     /// A target may also be busy with a pull of its own, and then takes no bytes.
-    pub fn is_catching_up(&self, waited: Duration, is_frequent: bool) -> bool {
-        (is_frequent && waited >= FREQUENT_WAIT) || (!self.is_holder && (self.is_behind() || waited >= NEWCOMER_WAIT))
+    pub fn is_catching_up(&self, waited: Duration) -> bool {
+        !self.is_holder && (self.is_behind() || waited >= NEWCOMER_WAIT)
     }
 
     /// Returns whether the push will take much longer than the others of its save.

@@ -44,8 +44,6 @@ pub struct PatchSource {
     pub history: History,
     /// The client's patch, if it fits into one message.
     pub small: Option<Arc<SmallPatch>>,
-    /// Whether the name is patched many times a second.
-    pub is_frequent: bool,
 }
 
 /// The source of a version's changed pages.
@@ -74,7 +72,7 @@ impl History {
 impl PatchSource {
     /// Describes a version that no client has handed over as a patch.
     pub fn new(content: Arc<dyn ReadAt>, table: Arc<BlockTable>, history: History) -> Self {
-        Self { content, table, history, small: None, is_frequent: false }
+        Self { content, table, history, small: None }
     }
 
     /// Describes the changes since the receiver's version, and sends the data that it requests. Returns the connection

@@ -290,7 +290,7 @@ fn spec(rng: &SplitMix) -> Spec {
             small_bytes: rng.one_of([0, 4 << 10, SMALL_BYTES_MAX]),
             busy_copies: rng.one_of([0, 4]),
             large_bytes: rng.one_of([8 << 10, u64::MAX]),
-            frequent_patches: rng.one_of([0, 0, 1]),
+            busy_commits: rng.one_of([0, 0, 1]),
             log_part_bytes: 8 << 10,
             ..Limits::default()
         },

@@ -78,9 +78,7 @@ impl Cluster {
                         view.state.members.get(&copy.node).context("a copy is on a node that is not a member")?;
                     let disk = &self.machine_of(&member.profile.name)?.disk;
                     let what = || format!("version {version} of {} on {}", segment.name, member.profile.name);
-                    if !disk.has_only_a_note(copy.id) {
-                        disk.read_toc(copy.id).with_context(what)?;
-                    }
+                    disk.read_toc(copy.id).with_context(what)?;
                     let bytes = disk.content(copy.id).with_context(what)?;
                     ensure!(Digest::of(&bytes) == record.digest, "{}: the bytes do not match the digest", what());
                 }

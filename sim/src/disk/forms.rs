@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_store::disk::{CopyInfo, PatchedCopy, ReadAt, Tail};
-use cairn_store::id::{CopyId, StackId};
+use cairn_store::disk::{CopyInfo, PatchedCopy, ReadAt};
+use cairn_store::id::CopyId;
 
 use crate::files::File;
 
@@ -14,12 +14,6 @@ type Place = (File, usize);
 /// Returns the description in a `.toc`, if that is intact and belongs to `copy`.
 pub(super) fn describe(toc: &File, copy: CopyId) -> Option<CopyInfo> {
     toc.with(|bytes| CopyInfo::decode(bytes, copy)).ok().map(|(info, _)| info)
-}
-
-/// Returns the copies with a note in a stack's tail. With `is_durable`, only the notes that would survive a crash count.
-pub(super) fn noted(stack: StackId, tail: &File, patches: File, is_durable: bool) -> Vec<CopyInfo> {
-    let patches = Reader { file: patches, is_durable, last_read: Arc::default() };
-    tail.with(Tail::decode).and_then(|tail| tail.copies(stack, &patches)).unwrap_or_default()
 }
 
 /// A patched copy.

@@ -15,7 +15,7 @@ use cairn_store::disk::{
 use cairn_store::id::{CopyId, StackId};
 
 use super::fault::Faults;
-use super::forms::{describe, noted};
+use super::forms::describe;
 use crate::files::{File, Files};
 
 /// The unit in which zeros are reported as holes, in bytes.
@@ -246,13 +246,6 @@ impl Appender for MemWriter {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let mut state = self.system.state();
-        if let Some(stack) = stack_of_patches(&self.path)
-            && let Ok(tail) = state.files.open(&format!("segments/{stack}.tail"))
-        {
-            state.stacked.extend(noted(stack, &tail, self.file.clone(), false).iter().map(|info| (info.copy, stack)));
-        }
-        drop(state);
         self.system.sync_file(&self.path, &self.file)
     }
 }
@@ -337,11 +330,6 @@ impl ReadAt for OpenFile {
 /// Returns the copy whose `.toc` is at `path`.
 pub(super) fn copy_of_toc(path: &str) -> Option<CopyId> {
     path.rsplit_once('/')?.1.strip_suffix(".toc")?.parse().ok()
-}
-
-/// Returns the stack whose patches are at `path`.
-fn stack_of_patches(path: &str) -> Option<StackId> {
-    path.strip_prefix("segments/")?.strip_suffix(".patches")?.parse().ok()
 }
 
 /// Returns the parent directory of `path`.

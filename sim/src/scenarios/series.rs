@@ -1,5 +1,5 @@
-//! A small state is patched without a rest, as by an agent that commits each fsync. Only the patches travel, no version
-//! gets a file of its own, and no power cut loses an acknowledged one.
+//! A small state is patched without a rest, as by an agent that has no commit log. Only the patches travel, a silent
+//! holder hardly delays them, and no power cut loses an acknowledged version.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ const SAVES: usize = 12;
 const OPERATIONS_MAX: u64 = 20;
 /// Maximum number of saves until a holder has caught up.
 const CATCH_UP_SAVES_MAX: usize = 200;
-/// Time in which an idle node ends its tails, in milliseconds.
-const TAIL_MS: u64 = 5_000;
+/// Time in which an idle node compacts its stacks, in milliseconds.
+const UPKEEP_MS: u64 = 5_000;
 
 /// The application.
 struct Writer<'a> {
@@ -42,7 +42,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     writer.only_patches_travel().await?;
     writer.passes_a_silent_holder().await?;
     writer.continues_without("n2").await?;
-    for rest in [0, cluster.rng.below(TAIL_MS)] {
+    for rest in [0, cluster.rng.below(UPKEEP_MS)] {
         writer.save_many().await?;
         sleep(Duration::from_millis(rest)).await;
         writer.survives_a_power_cut().await?;
@@ -75,10 +75,6 @@ impl Writer<'_> {
     async fn only_patches_travel(&mut self) -> anyhow::Result<()> {
         self.save_many().await?;
         ensure!(self.newest.bytes_sent < PAGE_BYTES as u64, "the owner sent {} bytes", self.newest.bytes_sent);
-        for machine in self.cluster.machines() {
-            let files = machine.disk.copies().len();
-            ensure!(files < SAVES / 2, "{} wrote a .toc for {files} copies", machine.name);
-        }
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 
 use super::real::RealFileSystem;
 use super::small::{Deferred, Unsynced};
-use super::stack::{Registry, Tails};
+use super::stack::{Notes, Registry};
 use super::system::{FileSystem, NewFile};
 use super::{is_unreadable, plain};
 #[cfg(all(feature = "crash-points", debug_assertions))]
@@ -53,7 +53,7 @@ pub struct Disk {
     pub(super) deferred: Deferred,
     pub(super) unsynced: Unsynced,
     pub(super) registry: Registry,
-    pub(super) tails: Tails,
+    pub(super) notes: Notes,
     /// The locks of [`Disk::lock_copy`]. Copies share one if a random byte of their ids is equal.
     copy_locks: [Mutex<()>; 256],
 }
@@ -115,7 +115,7 @@ impl Disk {
             deferred,
             unsynced,
             registry,
-            tails: Tails::default(),
+            notes: Notes::default(),
             copy_locks,
         }
     }

@@ -124,7 +124,7 @@ impl Disk {
 
     /// Returns the description of a copy, and its block table if it is plain.
     pub(super) fn read_stored(&self, copy: CopyId) -> io::Result<(CopyInfo, Option<BlockTable>)> {
-        if let Some(info) = self.tails.info(copy) {
+        if let Some(info) = self.notes.info(copy) {
             return Ok((info, None));
         }
         match self.deferred.toc(copy) {

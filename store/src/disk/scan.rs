@@ -117,6 +117,7 @@ impl Disk {
         // durable before copies are reported to other nodes and before the log is purged.
         folders.push(self.snapshots());
         folders.iter().try_for_each(|folder| self.sync_folder(folder))?;
+        self.convert_tails()?;
         self.sweep_stacks()
     }
 
@@ -203,9 +204,13 @@ impl Disk {
     /// Removes a copy from quarantine. It stays while the other copies of its stack await a check, so that a restart
     /// repeats that check.
     pub fn forget(&self, copy: CopyId) -> io::Result<()> {
-        // A start would also bring the copy back from its note.
-        let has_tail = self.registry.kept_by(copy).into_iter().any(|stack| self.tails.of(stack).is_some());
-        if has_tail || self.registry.has_unchecked_damage(copy) {
+        for stack in self.registry.kept_by(copy) {
+            // A start would bring the copy back from its note.
+            if self.exists(&self.tail(stack))? {
+                return Ok(());
+            }
+        }
+        if self.registry.has_unchecked_damage(copy) {
             return Ok(());
         }
         [SEG, TOC].iter().try_for_each(|part| self.remove(&self.in_quarantine(copy, part)).map(drop))?;

@@ -17,7 +17,7 @@
 //! - `record`: the format. `layout`: the place of each page of one version. `content`: reads a patched copy.
 //! - `writer`: appends a patch. `registry`: the copies and the writer of each stack. `cache`: its memory.
 //! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
-//! - `tail`: the notes that stand in for a `.toc`. `noted`: publishes and finds their copies. `tails`: their memory.
+//! - `tail`: reads the notes that 0.3.0 wrote in place of a `.toc`. `noted`: converts their copies.
 //! - `usage`: measures the stacks. `scratch`: the buffers that all writers share.
 //! - `extents`: lets another process read a patched copy.
 
@@ -31,7 +31,6 @@ mod record;
 mod registry;
 mod scratch;
 mod tail;
-mod tails;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -44,11 +43,11 @@ use serde::{Deserialize, Serialize};
 
 pub use content::PatchedCopy;
 pub use extents::Extents;
+pub(super) use noted::Notes;
 pub use record::STACK_KIND;
 pub use registry::Damage;
 pub(super) use registry::Registry;
 pub use tail::Tail;
-pub(super) use tails::Tails;
 pub use usage::StackUsage;
 pub use writer::{PatchWriter, Unpublished};
 

@@ -139,7 +139,7 @@ impl Disk {
     /// Durably replaces a `.toc`. The caller holds the copy's lock.
     pub(super) fn write_toc(&self, copy: CopyId, bytes: &[u8]) -> io::Result<()> {
         self.replace(&self.toc(copy), &self.draft(copy), |file| file.append(bytes))?;
-        self.tails.remove(copy);
+        self.notes.remove(copy);
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Disk {
             let _lock = self.lock_copy(*copy);
             self.registry.set_private(*copy, false);
             // An earlier attempt may have removed the `.toc` of a patched copy, but not durably.
-            let had_toc = !self.tails.remove(*copy) && !self.registry.kept_by(*copy).is_empty();
+            let had_toc = !self.notes.remove(*copy) && !self.registry.kept_by(*copy).is_empty();
             published.extend((self.remove(&self.toc(*copy))? || had_toc).then_some(*copy));
             crash_point!("retire.toc-removed");
         }

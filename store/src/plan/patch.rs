@@ -21,9 +21,6 @@ const RECORDS_DUE_MIN: u64 = 16 << 10;
 const RECORDS_DUE_MAX: u64 = 1 << 20;
 /// A stack with this multiple of that number takes no more patches.
 const RECORDS_FULL_FACTOR: u64 = 4;
-/// Size of the patches up to which the compaction of a stack with a tail may wait, in bytes. A small state that is
-/// patched hundreds of times a second would otherwise be compacted all the time.
-pub const TAIL_GRACE_BYTES: u64 = 32 << 20;
 
 /// Returns the patch that overwrites every block whose checksum has changed. `holes` are those of the new version.
 pub fn changed_blocks(old: &BlockTable, new: &BlockTable, holes: &[Range<u64>], edits_max: usize) -> Patch {

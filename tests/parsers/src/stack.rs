@@ -65,7 +65,7 @@ fn read_patches(file: Vec<u8>) {
     }
 }
 
-/// Returns a patch as a client hands it over, and a stack to which it was appended.
+/// Returns a patch as a client hands it over, and a stack to which it was appended. The corpus also has a tail of 0.3.0.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let patch = Patch::checked(5 * PAGE_BYTES as u64, vec![Edit::data(1..4), Edit::hole(4096..8192)]).unwrap();
     let (dir, toc, stack) = (scratch(), toc_of(&BASE), StackId(Uuid::nil()));
@@ -76,15 +76,8 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut writer = disk.patch_written(written, toc.table, patch.clone(), stack).unwrap();
     let version = writer.append(b"new").and_then(|()| writer.finish()).unwrap();
     let table = version.content().table().clone();
-    disk.publish_noted(version, &Toc { digest: table.digest(), table, ..toc }, Uuid::max()).unwrap();
+    disk.publish_patched(version, &Toc { digest: table.digest(), table, ..toc }).unwrap();
     let patches = fs::read(disk.patches(stack)).unwrap();
-    let mut tail = fs::read(disk.tail(stack)).unwrap();
-    tail.resize(INPUT_PAGE_BYTES, 0);
-    tail.extend(patches.chunks(PAGE_BYTES).flat_map(|page| &page[PAGE_BYTES - INPUT_NOTE_BYTES..]));
     let patches = patches.chunks(PAGE_BYTES).flat_map(|page| &page[..INPUT_PAGE_BYTES]).copied().collect();
-    named([
-        ("handed-over", [patch_file_header(&patch).unwrap(), b"new".to_vec()].concat()),
-        ("appended", patches),
-        ("tail", tail),
-    ])
+    named([("handed-over", [patch_file_header(&patch).unwrap(), b"new".to_vec()].concat()), ("appended", patches)])
 }

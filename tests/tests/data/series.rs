@@ -74,7 +74,6 @@ fn loads_followers_and_uploads_skip_to_the_newest_of_frequent_versions() {
     follower.until(cluster.show("n1", "state")["head"].as_u64().unwrap());
     assert_eq!(files::digest(&followed), writer.newest.digest().to_string());
 
-    // The newest copy probably has no `.toc` when its node is killed.
     (0..40).for_each(|_| writer.save());
     cluster.kill("n1");
     let cairnd = |args: &[&str]| {

@@ -58,8 +58,9 @@ pub struct PatchPush {
     pub digest: Digest,
     /// The sender's log time.
     pub time: LogTime,
-    /// Whether the name is patched many times a second.
-    pub is_frequent: bool,
+    /// Ignored. Nodes of 0.3.0 send and expect this field.
+    #[serde(rename = "is_frequent")]
+    pub reserved: bool,
 }
 
 /// A [`PatchPush`] in one message. The client's [patch file](cairn_store::disk::read_patch_file) follows the frame. The

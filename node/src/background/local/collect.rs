@@ -50,7 +50,7 @@ pub async fn collect(core: Arc<Core>) {
             }
             let gone = pass(&core, &mut parents, &mut last_copies).await?;
             last_copies.end_pass(&core);
-            shorten_tails(&core).await.map(|()| gone)
+            io::Result::Ok(gone)
         };
         let delay = match passed.await {
             Ok(0) => {
@@ -69,14 +69,6 @@ pub async fn collect(core: Arc<Core>) {
         };
         core.env.clock.sleep(delay).await;
     }
-}
-
-/// Gives a `.toc` to the copies that have only a note and have outlived two passes.
-async fn shorten_tails(core: &Core) -> io::Result<()> {
-    if !core.env.disk.has_tails() {
-        return Ok(());
-    }
-    core.env.on_disk(Disk::shorten_tails).await
 }
 
 /// Makes one pass over this node's copies. Returns the number deleted.

@@ -36,11 +36,13 @@ pub async fn keep_stacks(core: Arc<Core>) {
 /// Alternates between removing and compacting, because each compaction soon leaves an unused stack.
 async fn pass(core: &Core) -> io::Result<()> {
     let disk = &core.env.disk;
+    // A small state that is patched without a rest is due again at once. Its new stack waits for the next pass.
+    let mut due = std::iter::from_fn(|| disk.next_to_compact()).take(disk.count_to_compact());
     while !core.stop.is_set() {
         if disk.has_released_stacks() {
             core.env.on_disk(Disk::sweep_stacks).await?;
         }
-        let Some(stack) = core.storage.next_to_compact() else { break };
+        let Some(stack) = due.next() else { break };
         match core.storage.compact(stack).await {
             Ok(()) => routine!(core.cluster, "local storage", "compacted a stack of patches", %stack),
             // The stack's next patch makes it due again.

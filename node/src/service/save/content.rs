@@ -53,11 +53,6 @@ impl Content {
         Self { file, is_private, opened, small, table, patch: None, unverified: None }
     }
 
-    /// Returns whether the content is a patch of a frequent name.
-    pub(super) fn is_frequent(&self) -> bool {
-        self.patch.as_ref().is_some_and(|patch| patch.is_frequent)
-    }
-
     /// Verifies the copy that the bytes come from, because they were wrong or could not be read.
     pub(super) fn suspect(&self, core: &Core) {
         self.unverified.into_iter().for_each(|copy| core.storage.suspect(copy));

@@ -18,7 +18,7 @@ use cairn_store::segment::{Ack, Segment, VersionRecord};
 
 use super::content::Content;
 use super::inputs::CopyInputs;
-use super::patcher::{Patcher, Prepared, is_lost_parent};
+use super::patcher::{Patcher, Prepared, is_lost_parent, prepare};
 use super::transfer::{Replication, Tolerance};
 use super::{Permit, Target};
 use crate::commit_log::KeptLog;
@@ -121,7 +121,7 @@ impl Folding<'_> {
     /// Applies the records to the first intact parent: the head's local copy, the base's, or the head from another node.
     async fn prepare(&self) -> Result<Prepared, Error> {
         let Self { core, state, segment, head, record, .. } = *self;
-        let patcher = Patcher { core, meter: &self.meter, is_frequent: true };
+        let patcher = Patcher { core, meter: &self.meter };
         let _head = core.storage.keep(segment.id, head.version).await;
         let (base, _base) = self.log.state().base.clone();
         // The head of an earlier close may have one record more than this keeper.
@@ -153,7 +153,7 @@ impl Folding<'_> {
         let read = self.core.env.on_disk(read).await;
         let ((patch, data_at), file) = read.map_err(|error| Error::new(Code::Corrupt, error.to_string()))?;
         match patcher.apply_to(self.segment, copy, patch, (Arc::new(file), data_at)).await {
-            Ok((parent, applied)) => Ok(Some(patcher.prepare(String::new(), parent, applied, None))),
+            Ok((parent, patched)) => Ok(Some(prepare(String::new(), parent, patched, None))),
             Err(error) if is_lost_parent(&error) => Ok(None),
             Err(error) => Err(patcher.explain(&error)),
         }

@@ -11,12 +11,15 @@ use super::inputs::CopyInputs;
 use crate::support::jobs::Meter;
 use crate::transfer::catch_up::PushCost;
 
+/// Time for which an fsync waits for a target after another has its copy. The target may have lost power.
+const FSYNC_WAIT: Duration = Duration::from_millis(250);
+
 /// The measurements of one save.
 #[derive(Default)]
 pub(super) struct Pace {
     began: Duration,
     meters: BTreeMap<NodeId, Arc<Meter>>,
-    /// The cost of each push of a patched version that is large or frequent.
+    /// The cost of each push of a patched version that is large, or for which an fsync waits.
     costs: BTreeMap<NodeId, Arc<PushCost>>,
     /// The time at which the first target issued its receipt.
     first_replica_at: Option<Duration>,
@@ -75,8 +78,13 @@ impl Pace {
     }
 
     /// Returns whether `node` is far behind a target that has its copy.
-    pub(super) fn is_catching_up(&self, inputs: &CopyInputs, node: NodeId) -> bool {
-        let (Some(first), Some(cost)) = (self.first_replica_at, self.costs.get(&node)) else { return false };
-        cost.is_catching_up(inputs.core.env.clock.now().saturating_sub(first), inputs.source.is_frequent())
+    pub(super) fn is_catching_up(&self, node: NodeId, now: Duration) -> bool {
+        let known = self.first_replica_at.zip(self.costs.get(&node));
+        known.is_some_and(|(first, cost)| cost.is_catching_up(now.saturating_sub(first)))
+    }
+
+    /// Returns whether the other targets are too far behind the first one for an fsync.
+    pub(super) fn is_fsync_overdue(&self, now: Duration) -> bool {
+        self.first_replica_at.is_some_and(|first| now >= first + FSYNC_WAIT)
     }
 }

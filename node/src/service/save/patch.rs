@@ -21,11 +21,11 @@ use cairn_store::plan::patch::{changed_pages, is_hopeless, is_worth_sending};
 use cairn_store::segment::Version;
 
 use super::content::{Content, SpoolFile, source_failed};
-use super::patcher::{Applied, Patcher, Prepared, Recorded, is_lost_parent};
+use super::patcher::{Patcher, Prepared, Recorded, is_lost_parent, prepare};
 use super::{Save, Target};
 use crate::cluster::propose::needs_upgrade;
 use crate::env::{Disk, ReadAt};
-use crate::storage::patches::SmallPatch;
+use crate::storage::patches::{Patched, SmallPatch};
 use crate::transfer::patch::{History, PatchSource};
 
 /// Number of blocks that are compared in one step.
@@ -48,7 +48,7 @@ impl Save {
         parent: Digest,
     ) -> Result<Prepared, Error> {
         let Self { core, meter, .. } = self;
-        let patcher = Patcher { core, meter, is_frequent: self.is_frequent };
+        let patcher = Patcher { core, meter };
         let (segment, version, record) = self.check_parent(state, parent)?;
         let source = file.opened.clone();
         let read = match &file.small {
@@ -59,7 +59,7 @@ impl Save {
             read.map_err(|error| Error::new(Code::Invalid, format!("the patch is invalid: {error}")))?;
         // A patch that cannot be committed would still take space in the stack.
         self.plan(state, patch.size())?;
-        let is_small = patcher.is_stacked(patch.size()) && patch.new_zeros(record.size) <= SMALL_ZEROS_BYTES_MAX;
+        let is_small = patch.new_zeros(record.size) <= SMALL_ZEROS_BYTES_MAX;
         let in_memory = file
             .small
             .filter(|_| is_small)
@@ -81,8 +81,8 @@ impl Save {
             let fetched = patcher.fetch(state, (segment, version, record), self.request.request, self.deadline());
             patched = apply(fetched.await?).await;
         }
-        let (copy, applied) = patched.map_err(|error| patcher.explain(&error))?;
-        Ok(patcher.prepare(file.file, copy, applied, in_memory))
+        let (copy, patched) = patched.map_err(|error| patcher.explain(&error))?;
+        Ok(prepare(file.file, copy, patched, in_memory))
     }
 
     /// Applies a patch that is in memory, if a local copy can take it as it is.
@@ -90,12 +90,11 @@ impl Save {
         &self,
         predecessor: Predecessor,
         small: Option<Arc<SmallPatch>>,
-    ) -> io::Result<Option<(CopyId, Applied)>> {
+    ) -> io::Result<Option<(CopyId, Patched)>> {
         let Self { core, meter, .. } = self;
         let Some(small) = small else { return Ok(None) };
         let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(predecessor.segment)).await;
-        let applied = meter.while_ticking(&core.env, core.storage.apply_small(turn, predecessor, small)).await?;
-        Ok(applied.map(|(parent, patched)| (parent, Applied::Stacked(Box::new(patched)))))
+        meter.while_ticking(&core.env, core.storage.apply_small(turn, predecessor, small)).await
     }
 
     /// Returns the segment and the version to patch, if that has the digest `parent`.

@@ -1,7 +1,6 @@
 //! Applies a patch to a copy on this node, for a save or a fold.
 
-use std::io;
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,17 +12,15 @@ use cairn_store::meta::State;
 use cairn_store::patch::Patch;
 use cairn_store::segment::{Segment, Version, VersionRecord};
 
-use super::content::{Content, SpoolFile, source_failed};
+use super::content::{Content, source_failed};
 use super::no_room;
 use crate::core::Core;
-use crate::env::{Disk, ReadAt};
+use crate::env::ReadAt;
 use crate::storage::patches::{Patched, SmallPatch};
-use crate::storage::reading::Reading;
 use crate::support::jobs::Meter;
 use crate::transfer::digest::PendingTable;
 use crate::transfer::fetch::{Fetch, Sources};
 use crate::transfer::patch::{History, PatchSource};
-use crate::transfer::small::Small;
 
 /// The content of a save, and the owner's copy if that is a patch.
 pub(super) type Prepared = (Content, Option<Patched>);
@@ -31,17 +28,9 @@ pub(super) type Prepared = (Content, Option<Patched>);
 /// A version in the replicated state.
 pub(super) type Recorded<'a> = (&'a Segment, Version, &'a VersionRecord);
 
-/// The result of a patch.
-pub(super) enum Applied {
-    /// A small version of a name that is not frequent. It goes through the journal, and needs no stack.
-    Small(Small),
-    Stacked(Box<Patched>),
-}
-
 pub(super) struct Patcher<'a> {
     pub(super) core: &'a Core,
     pub(super) meter: &'a Arc<Meter>,
-    pub(super) is_frequent: bool,
 }
 
 impl Patcher<'_> {
@@ -52,12 +41,8 @@ impl Patcher<'_> {
         parent: CopyId,
         patch: Patch,
         (file, data_at): (Arc<dyn ReadAt>, u64),
-    ) -> io::Result<(CopyId, Applied)> {
-        let Self { core, meter, .. } = *self;
-        if !self.is_stacked(patch.size()) {
-            let apply = move |disk: &Disk| apply_in_memory(disk, parent, &patch, file.as_ref(), data_at);
-            return core.env.on_disk(apply).await.map(|small| (parent, Applied::Small(small)));
-        }
+    ) -> io::Result<(CopyId, Patched)> {
+        let Self { core, meter } = *self;
         let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(segment.id)).await;
         let (mut patching, steps) = (core.storage.force_patch(turn, parent, patch, meter).await?, meter.clone());
         let apply = move || {
@@ -69,41 +54,9 @@ impl Patcher<'_> {
                 steps.tick(1);
             }
             check_write_back(file.as_ref())?;
-            patching.finish().map(|patched| (parent, Applied::Stacked(Box::new(patched))))
+            patching.finish().map(|patched| (parent, patched))
         };
         meter.while_ticking(&core.env, core.env.blocking(apply)).await?
-    }
-
-    /// Describes the result of patching the copy `parent`.
-    pub(super) fn prepare(
-        &self,
-        file: String,
-        parent: CopyId,
-        applied: Applied,
-        small: Option<Arc<SmallPatch>>,
-    ) -> Prepared {
-        let mut patched = match applied {
-            Applied::Small(small) => {
-                let file = SpoolFile { file, opened: Arc::new(small.clone()), small: Some(small) };
-                return (Content::whole(self.core, file, false, self.meter), None);
-            }
-            Applied::Stacked(patched) => *patched,
-        };
-        patched.is_frequent = self.is_frequent;
-        let opened = patched.content();
-        let source =
-            PatchSource::new(opened.clone(), Arc::new(opened.table().clone()), History::Stack(opened.clone()));
-        let patch = Some(PatchSource { small, is_frequent: self.is_frequent, ..source });
-        let table = PendingTable::known(opened.table().clone());
-        (
-            Content { file, is_private: false, opened, small: None, table, patch, unverified: Some(parent) },
-            Some(patched),
-        )
-    }
-
-    /// Returns whether a patched version of `size` bytes goes into a stack.
-    pub(super) fn is_stacked(&self, size: u64) -> bool {
-        self.is_frequent || !self.core.transfers.is_small(size)
     }
 
     /// Verifies the local copy of the parent, and replaces it if it is missing or damaged.
@@ -114,7 +67,7 @@ impl Patcher<'_> {
         request: RequestId,
         deadline: Duration,
     ) -> Result<CopyId, Error> {
-        let Self { core, meter, .. } = *self;
+        let Self { core, meter } = *self;
         let fetch = Fetch {
             transfers: &core.transfers,
             request,
@@ -141,15 +94,13 @@ impl Patcher<'_> {
     }
 }
 
-/// Applies a patch whose result has at most one block. This call blocks.
-fn apply_in_memory(disk: &Disk, parent: CopyId, patch: &Patch, file: &dyn ReadAt, data_at: u64) -> io::Result<Small> {
-    let (mut bytes, mut data) = (Vec::new(), vec![0; block_len(patch.data_bytes(), 0)]);
-    Reading::open(disk, parent)?.read(disk, 1, |block| bytes.write_all(block))?;
-    bytes.resize(block_len(patch.size(), 0), 0);
-    read_data(file, &mut data, data_at)?;
-    check_write_back(file)?;
-    patch.apply(0, &mut bytes, &mut data.as_slice()).ok_or(ErrorKind::InvalidInput)?;
-    Ok(Small::of(bytes.into()))
+/// Describes the result of patching the copy `parent`.
+pub(super) fn prepare(file: String, parent: CopyId, patched: Patched, small: Option<Arc<SmallPatch>>) -> Prepared {
+    let opened = patched.content();
+    let source = PatchSource::new(opened.clone(), Arc::new(opened.table().clone()), History::Stack(opened.clone()));
+    let patch = Some(PatchSource { small, ..source });
+    let table = PendingTable::known(opened.table().clone());
+    (Content { file, is_private: false, opened, small: None, table, patch, unverified: Some(parent) }, Some(patched))
 }
 
 /// Reads data from a patch's file. Fails with `InvalidInput` if the file is unreadable or has changed.

@@ -27,10 +27,7 @@ pub(super) fn preferred(
     let is_target = |node: &NodeId| *node != core.me() && state.stays(*node);
     let holders = |record: &VersionRecord| record.durable().map(|copy| copy.node).collect::<BTreeSet<_>>();
     let mut newest_first = versions.range(..=version).rev().map(|(_, record)| record);
-    // The keepers of a commit log recycle their files only if they get its folds.
-    let is_fold = state.open_log(segment).is_some();
-    let newest =
-        newest_first.next().filter(|record| is_patch || is_fold || record.size.min(size) > BLOCK_BYTES as u64);
+    let newest = newest_first.next().filter(|record| is_patch || record.size.min(size) > BLOCK_BYTES as u64);
     let mut nodes: BTreeSet<NodeId> =
         newest.into_iter().flat_map(|record| holders(record)).filter(is_target).collect();
     if is_patch {

@@ -41,7 +41,7 @@ const BEHIND_CHECK_EVERY: Duration = Duration::from_millis(25);
 const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The targets that a save does without, as long as one other node gets a copy.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tolerance {
     /// None, because the caller has chosen the number of replicas.
     Strict,
@@ -49,6 +49,8 @@ pub(super) enum Tolerance {
     Single,
     /// Also those that are catching up. Patches come in series, which must continue at their pace.
     Series,
+    /// Also those that are briefly silent, because an fsync waits for the patch.
+    Fsync,
 }
 
 /// A result from one of the save's tasks.
@@ -162,9 +164,11 @@ impl Replication {
 
     /// Returns whether the owner and another node have their copies, and no other target is worth waiting for.
     fn waits_only_for_laggards(&self) -> bool {
+        let now = self.order.core.env.clock.now();
         let is_laggard = |node: &NodeId| {
             self.pace.has_stalled(*node)
-                || (self.tolerance == Tolerance::Series && self.pace.is_catching_up(&self.order, *node))
+                || (self.tolerance >= Tolerance::Series && self.pace.is_catching_up(*node, now))
+                || (self.tolerance == Tolerance::Fsync && self.pace.is_fsync_overdue(now))
         };
         let Standing { own, others, .. } = self.standing();
         own && others > 0 && self.pending.iter().all(is_laggard)
@@ -173,7 +177,7 @@ impl Replication {
     /// Handles the next report. If none arrives in time, checks the pushes and the receipts.
     async fn next_report(&mut self) -> Result<(), Error> {
         let core = self.order.core.clone();
-        let is_hurried = self.tolerance == Tolerance::Series && self.may_degrade() && self.pace.has_costs();
+        let is_hurried = self.tolerance >= Tolerance::Series && self.may_degrade() && self.pace.has_costs();
         let interval = if is_hurried { BEHIND_CHECK_EVERY } else { STALL_CHECK_EVERY };
         match core.env.timeout(interval, self.reports.recv()).await {
             Some(Some(report)) => drop(self.take(report)?),
@@ -432,8 +436,8 @@ impl Replication {
     fn push_to(&mut self, state: &State, Leg { node, copy, upstream, is_followed }: Leg) {
         let (order, sender) = (self.order.clone(), self.sender.clone());
         let (core, meter) = (order.core.clone(), order.meter.part());
-        let is_series = self.tolerance == Tolerance::Series && self.may_degrade();
-        let may_lag = core.transfers.is_large(self.wish.size) || (is_series && order.source.is_frequent());
+        let is_fsync = self.tolerance == Tolerance::Fsync && self.may_degrade();
+        let may_lag = core.transfers.is_large(self.wish.size) || is_fsync;
         let tracked = (self.wish.is_patch && may_lag).then(|| {
             let previous = state.version(order.predecessor.segment, order.predecessor.version);
             let is_holder = previous.is_some_and(|record| record.durable().any(|copy| copy.node == node));

@@ -23,7 +23,7 @@ impl Pushing<'_> {
             predecessor: self.predecessor,
             digest: source.table.digest(),
             time,
-            is_frequent: source.is_frequent,
+            reserved: false,
         };
         if let Some(small) = &source.small
             && let Some(receipt) = self.run_small_patch(offer.clone(), small).await?
@@ -57,7 +57,7 @@ impl Pushing<'_> {
 pub(in crate::transfer) async fn receive(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
-    PatchPush { push, predecessor, digest, time, is_frequent }: PatchPush,
+    PatchPush { push, predecessor, digest, time, .. }: PatchPush,
 ) -> Result<Box<dyn Stream>, WireError> {
     let storage = &transfers.storage;
     let admitted = async {
@@ -79,8 +79,7 @@ pub(in crate::transfer) async fn receive(
     let (mut stream, received) = receiver.run(stream, turn).await?;
     crash_point!("receive.patched");
     let done = match received {
-        Ok((mut patched, _)) => {
-            patched.is_frequent = is_frequent;
+        Ok((patched, _)) => {
             let toc = receive::toc_of(transfers, &push, patched.content().table().clone(), time);
             storage.publish_patched(patched, toc).await.map_err(|error| storage.refuse_io(&error))
         }

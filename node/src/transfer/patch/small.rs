@@ -63,7 +63,7 @@ pub(in crate::transfer) async fn receive(
 /// Applies the patch, and publishes the result if it has the expected digest (R21). `None` without an intact parent.
 async fn store(transfers: &Transfers, header: &SmallPatchPush, file: Small) -> Result<Option<Receipt>, Refusal> {
     let Transfers { storage, metrics, .. } = transfers;
-    let PatchPush { push, predecessor, digest, time, is_frequent } = &header.offer;
+    let PatchPush { push, predecessor, digest, time, .. } = &header.offer;
     receive::check(transfers, push)?;
     let corrupted = || {
         metrics.checksum_failures.inc();
@@ -74,7 +74,7 @@ async fn store(transfers: &Transfers, header: &SmallPatchPush, file: Small) -> R
     let data = patch.data_bytes();
     let small = Arc::new(SmallPatch { parent: header.parent, patch, file: file.bytes });
     let turn = storage.patch_turn(push.segment).await.ok_or_else(too_busy)?;
-    let mut patched = match storage.apply_small(turn, *predecessor, small).await {
+    let patched = match storage.apply_small(turn, *predecessor, small).await {
         Ok(Some((_, patched))) => patched,
         Err(error) if error.kind() != ErrorKind::InvalidData => return Err(storage.refuse_io(&error)),
         Ok(None) | Err(_) => return Ok(None),
@@ -86,6 +86,5 @@ async fn store(transfers: &Transfers, header: &SmallPatchPush, file: Small) -> R
     }
     metrics.received.inc_by(data);
     metrics.reused.inc_by(push.size - data);
-    patched.is_frequent = *is_frequent;
     storage.publish_patched(patched, toc).await.map(Some).map_err(|error| storage.refuse_io(&error))
 }

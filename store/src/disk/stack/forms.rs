@@ -18,7 +18,7 @@ use crate::disk::layout::{Disk, at};
 use crate::disk::{CopyInfo, Toc};
 use crate::id::{CopyId, StackId};
 use crate::patch::Patch;
-use crate::plan::patch::{TAIL_GRACE_BYTES, is_full};
+use crate::plan::patch::is_full;
 
 impl Disk {
     /// Returns whether [`Disk::patch`] can be expected to accept this parent.
@@ -56,10 +56,7 @@ impl Disk {
     fn reopen(&self, info: &CopyInfo, position: Position) -> io::Result<Option<(WritePermit, PatchedCopy)>> {
         let Some(permit) = self.registry.permit(position.stack) else { return Ok(None) };
         let parent = self.open_patched(info, position, true, None)?;
-        // Its compaction starts after the grace, and gets as long again.
-        let grace = if self.tails.lock().graced.contains(&position.stack) { 2 * TAIL_GRACE_BYTES } else { 0 };
-        let patches = parent.patches.size().saturating_sub(grace);
-        Ok((!is_full(patches, parent.layout.depth, info.size)).then_some((permit, parent)))
+        Ok((!is_full(parent.patches.size(), parent.layout.depth, info.size)).then_some((permit, parent)))
     }
 
     /// Turns a plain copy into the first copy of a new stack.
@@ -140,7 +137,7 @@ impl Disk {
     }
 
     /// Makes a verified version durable, and caches its layout.
-    pub(super) fn sync_patch(&self, version: &mut Unpublished) -> io::Result<()> {
+    fn sync_patch(&self, version: &mut Unpublished) -> io::Result<()> {
         let stack = version.position().stack;
         version.sync()?;
         if !self.registry.is_open(stack) {

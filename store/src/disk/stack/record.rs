@@ -15,17 +15,6 @@ use crate::record;
 /// The kind of the records in a file of patches.
 pub const STACK_KIND: record::Kind = record::Kind { tag: *b"CSTK", version: 1 };
 
-/// Room for a [note](super::tail) in the padding of a short record, in bytes. It fits the longest name.
-pub(super) const NOTE_BYTES: usize = 512;
-/// Offset of that room in the record's page, in bytes. It is written after the record.
-pub(super) const NOTE_AT: usize = PAGE_BYTES - NOTE_BYTES;
-
-/// Returns whether an encoded record leaves room for a note.
-pub(super) fn is_short(encoded: &[u8]) -> bool {
-    let length = encoded.first_chunk().and_then(|header| record::body_len(STACK_KIND, header).ok());
-    length.is_some_and(|length| record::HEADER_BYTES + length <= NOTE_AT)
-}
-
 /// Returns the offset of a page, in bytes.
 pub(super) fn offset_of(page: u32) -> u64 {
     u64::from(page) * PAGE_BYTES as u64
@@ -77,11 +66,11 @@ impl Record {
     /// Reads the record that starts at `page`. Fails with `InvalidData` or `UnexpectedEof` if it is damaged.
     pub(super) fn read(patches: &dyn ReadAt, page: u32) -> io::Result<Self> {
         let invalid = |error| damaged(format!("the record at page {page} of its patches is damaged: {error}"));
-        let mut bytes = vec![0; NOTE_AT];
+        let mut bytes = vec![0; PAGE_BYTES];
         patches.read_exact_at(&mut bytes, offset_of(page))?;
         let header = bytes.first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
         let length = record::HEADER_BYTES + record::body_len(STACK_KIND, header).map_err(invalid)?;
-        if length > NOTE_AT {
+        if length > PAGE_BYTES {
             bytes.resize(length, 0);
             patches.read_exact_at(&mut bytes, offset_of(page))?;
         }

@@ -161,16 +161,13 @@ impl Registry {
         }
     }
 
-    /// Takes a stack that is due, unless it `may_wait` with the page of its newest record.
-    pub(super) fn take_due(&self, may_wait: impl Fn(StackId, u32) -> bool) -> Option<StackId> {
-        let mut stacks = self.lock();
-        let newest = |id| stacks.all.get(&id).and_then(|stack| stack.copies.values().max().copied());
-        let id = stacks.due.iter().copied().find(|id| !newest(*id).is_some_and(|page| may_wait(*id, page)))?;
-        stacks.due.take(&id)
+    /// Takes the oldest stack that is due.
+    pub(super) fn take_due(&self) -> Option<StackId> {
+        self.lock().due.pop_first()
     }
 
-    pub(super) fn has_writer(&self, stack: StackId) -> bool {
-        self.lock().all.get(&stack).is_some_and(|stack| stack.has_writer)
+    pub(super) fn count_due(&self) -> usize {
+        self.lock().due.len()
     }
 
     /// Returns the copies of an open stack, the newest record first.

@@ -5,16 +5,15 @@
 //! <stack>.tail          the page at which the tail starts, and a secret
 //! ```
 //!
-//! One fsync thus makes a patch and its copy durable. A power cut during that fsync may leave the note without the
-//! pages, so a note has their checksum. An application chooses the bytes of the pages, so a note is also sealed with
-//! the secret.
+//! Only 0.3.0 writes this format. A power cut may leave a note without its pages, so a note has their checksum. An
+//! application chooses the bytes of the pages, so a note is also sealed with the secret.
 
 use std::io::{self, ErrorKind};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::record::{NOTE_AT, NOTE_BYTES, offset_of, pages_in};
+use super::record::{offset_of, pages_in};
 use super::{Position, damaged};
 use crate::digest::Digest;
 use crate::disk::{CopyInfo, ReadAt, is_unreadable};
@@ -22,9 +21,13 @@ use crate::id::StackId;
 use crate::patch::PAGE_BYTES;
 use crate::record;
 
-const TAIL_KIND: record::Kind = record::Kind { tag: *b"CTAI", version: 1 };
-const NOTE_KIND: record::Kind = record::Kind { tag: *b"CNOT", version: 1 };
+pub(super) const TAIL_KIND: record::Kind = record::Kind { tag: *b"CTAI", version: 1 };
+pub(super) const NOTE_KIND: record::Kind = record::Kind { tag: *b"CNOT", version: 1 };
 
+/// Room for a note in the padding of a short record, in bytes.
+const NOTE_BYTES: usize = 512;
+/// Offset of that room in the record's page, in bytes.
+pub(super) const NOTE_AT: usize = PAGE_BYTES - NOTE_BYTES;
 /// Size of a `.tail` file, in bytes. Each half has the same record, because many copies may depend on it.
 pub(super) const TAIL_BYTES: usize = 128;
 
@@ -53,18 +56,7 @@ impl Tail {
         Ok(intact.ok_or_else(|| damaged("it has no intact record"))?.0)
     }
 
-    pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
-        let mut half = record::encode(TAIL_KIND, self).map_err(io::Error::other)?;
-        half.resize(TAIL_BYTES / 2, 0);
-        Ok(half.repeat(2))
-    }
-
-    /// Returns the bytes of a sealed note.
-    pub(super) fn encode_note(&self, note: &Note) -> io::Result<Vec<u8>> {
-        record::encode(NOTE_KIND, &(note, self.seal(note)?)).map_err(io::Error::other)
-    }
-
-    fn seal(&self, note: &Note) -> io::Result<Digest> {
+    pub(super) fn seal(&self, note: &Note) -> io::Result<Digest> {
         Ok(Digest::of(&record::encode(NOTE_KIND, &(self.secret, note)).map_err(io::Error::other)?))
     }
 

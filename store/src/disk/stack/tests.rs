@@ -264,9 +264,9 @@ fn copy_that_is_made_plain_leaves_its_stack() {
 fn compaction_moves_the_newest_copy_to_a_new_base() {
     let (_dir, disk) = disk();
     let mut bytes = two_copies(&disk);
-    assert_eq!(disk.next_to_compact(0), None);
+    assert_eq!(disk.next_to_compact(), None);
     derive(&disk, (2, 3), &mut bytes, &Patch::checked(3 * BLOCK, vec![Edit::data(0..2 * BLOCK)]).unwrap()).unwrap();
-    assert_eq!((disk.next_to_compact(0), disk.copies_in(stack(2))[0]), (Some(stack(2)), copy(3)));
+    assert_eq!((disk.next_to_compact(), disk.copies_in(stack(2))[0]), (Some(stack(2)), copy(3)));
 
     let table = write_out(&disk, 9, &bytes);
     let writer = disk.patch_written(copy(9), table, Patch::checked(3 * BLOCK, Vec::new()).unwrap(), stack(9));
@@ -275,7 +275,7 @@ fn compaction_moves_the_newest_copy_to_a_new_base() {
     disk.unlink_all(&[copy(1), copy(2)]).unwrap();
     let changes = |disk: &Disk| disk.open_copy(copy(3)).unwrap().patched.unwrap().1.changes_since(second, 9).unwrap();
     assert_eq!(changes(&disk).unwrap().edits(), [Edit::data(0..2 * BLOCK)], "the last patches are still known");
-    assert_eq!((disk.stacks().unwrap(), disk.next_to_compact(0)), (vec![stack(9)], None));
+    assert_eq!((disk.stacks().unwrap(), disk.next_to_compact()), (vec![stack(9)], None));
     assert_eq!(digest_of(&restart(&disk), 3), Digest::of(&bytes));
 }
 
@@ -285,7 +285,7 @@ fn abandoned_patch_makes_a_stack_due() {
     two_copies(&disk);
     let patch = Patch::checked(3 * BLOCK, vec![Edit::data(0..3 * BLOCK)]).unwrap();
     disk.patch(copy(2), patch, stack(9), 0).unwrap().unwrap().append(&noise(1, 2 * BLOCK)).unwrap();
-    assert_eq!(disk.next_to_compact(0), Some(stack(2)));
+    assert_eq!(disk.next_to_compact(), Some(stack(2)));
 }
 
 #[test]

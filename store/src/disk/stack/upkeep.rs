@@ -4,7 +4,6 @@ use std::io;
 use std::path::PathBuf;
 
 use super::Damage;
-use super::record::offset_of;
 use crate::crash_point;
 use crate::disk::layout::{Disk, at};
 use crate::id::{CopyId, StackId};
@@ -34,7 +33,7 @@ impl Disk {
         self.segments().join(format!("{stack}.{TAIL}"))
     }
 
-    pub(super) fn tail_draft(&self, stack: StackId) -> PathBuf {
+    fn tail_draft(&self, stack: StackId) -> PathBuf {
         self.segments().join(format!("{stack}.{TAIL_DRAFT}"))
     }
 
@@ -72,18 +71,19 @@ impl Disk {
         Ok(())
     }
 
-    fn remove_tail(&self, stack: StackId) -> io::Result<()> {
-        let _files = self.tails.lock_files();
-        self.tails.lock().stacks.remove(&stack);
-        self.tails.lock().graced.remove(&stack);
+    pub(super) fn remove_tail(&self, stack: StackId) -> io::Result<()> {
         [self.tail_draft(stack), self.tail(stack)].iter().try_for_each(|path| self.remove(path).map(drop))
     }
 
     /// Takes a stack whose patches are due for compaction. A stack becomes due only by a new patch, which may
-    /// have failed. A stack with a tail waits until its patches take `grace` bytes.
-    pub fn next_to_compact(&self, grace: u64) -> Option<StackId> {
-        let tails = self.tails.lock();
-        self.registry.take_due(|stack, newest| tails.stacks.contains_key(&stack) && offset_of(newest) < grace)
+    /// have failed.
+    pub fn next_to_compact(&self) -> Option<StackId> {
+        self.registry.take_due()
+    }
+
+    /// Returns the number of such stacks.
+    pub fn count_to_compact(&self) -> usize {
+        self.registry.count_due()
     }
 
     /// Returns the copies of a stack, the newest first, or none if it is damaged.

@@ -4,17 +4,16 @@
 //! bit would otherwise become part of a valid version. It then applies the edits, computes the block's new checksum
 //! and appends the changed pages.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::content::{PREHISTORY_PATCHES, PatchedCopy, unreadable};
 use super::layout::BLOCK_PAGES;
-use super::record::{NOTE_BYTES, PageRun, PatchRecord, Record, is_short, pages_in};
+use super::record::{PageRun, PatchRecord, Record, pages_in};
 use super::registry::WritePermit;
 use super::scratch::Scratch;
-use super::tail::{Note, Tail};
 use super::{Position, damaged};
 use crate::crash_point;
 use crate::digest::{
@@ -22,7 +21,7 @@ use crate::digest::{
 };
 use crate::disk::holes::is_zero;
 use crate::disk::layout::{Disk, at};
-use crate::disk::{Appender, CopyInfo, ReadAt};
+use crate::disk::{Appender, ReadAt};
 use crate::patch::{Edit, PAGE_BYTES, Patch};
 use crate::plan::patch::needs_compaction;
 
@@ -54,10 +53,6 @@ pub(super) struct PatchFile {
     /// The file's length with the `buffered` bytes, which is a whole number of pages.
     pub(super) length: u64,
     buffered: Vec<u8>,
-    /// The first page that this writer has appended.
-    first: u32,
-    /// The CRC32C of the pages from there on.
-    checksum: u32,
 }
 
 impl Disk {
@@ -69,7 +64,7 @@ impl Disk {
         // An interrupted append may have left a part of a page.
         let length = found.next_multiple_of(PAGE_BYTES as u64);
         let buffered = vec![0; usize::try_from(length - found).unwrap_or(0)];
-        let file = PatchFile { path, file, length, buffered, first: pages_in(length)?, checksum: 0 };
+        let file = PatchFile { path, file, length, buffered };
         Ok(Unpublished { permit, file, content: parent }.patch(patch))
     }
 }
@@ -124,7 +119,7 @@ impl PatchWriter {
         let record = Record::Patch(record).encode()?;
         file.buffer(&record);
         permit.is_due = is_due(&file, &content);
-        file.flush(if is_short(&record) { NOTE_BYTES } else { 0 })?;
+        file.flush()?;
         crash_point!("patch.written");
         Ok(Unpublished { permit, file, content })
     }
@@ -289,36 +284,21 @@ impl PatchFile {
     /// Appends whole pages.
     fn push(&mut self, pages: &[u8]) -> io::Result<()> {
         self.buffer(pages);
-        if self.buffered.len() >= BLOCK_BYTES { self.flush(0) } else { Ok(()) }
+        if self.buffered.len() >= BLOCK_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn buffer(&mut self, pages: &[u8]) {
         self.buffered.extend_from_slice(pages);
         self.length += pages.len() as u64;
-        self.checksum = crc32c::crc32c_append(self.checksum, pages);
     }
 
-    /// Writes the buffer, except for its last `kept` bytes.
-    fn flush(&mut self, kept: usize) -> io::Result<()> {
-        let written = self.buffered.drain(..self.buffered.len().saturating_sub(kept));
-        self.file.append(&[written.as_slice()]).map_err(at(&self.path))?;
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.append(&[self.buffered.drain(..).as_slice()]).map_err(at(&self.path))?;
         crash_point!("patch.append");
         Ok(())
     }
 
-    /// Returns whether the last record has left room for a note.
-    pub(super) fn has_room_for_note(&self) -> bool {
-        self.buffered.len() == NOTE_BYTES
-    }
-
-    /// Fills that room.
-    pub(super) fn add_note(&mut self, tail: &Tail, info: CopyInfo) -> io::Result<()> {
-        let note = tail.encode_note(&Note { info, first: self.first, checksum: self.checksum })?;
-        self.buffered.as_mut_slice().write_all(&note)
-    }
-
     fn sync(&mut self) -> io::Result<()> {
-        self.flush(0)?;
         self.file.sync().map_err(at(&self.path))?;
         crash_point!("patch.synced");
         Ok(())

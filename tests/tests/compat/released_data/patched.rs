@@ -53,7 +53,7 @@ fn content(version: u8) -> Vec<u8> {
     (1..=6).flat_map(|step| [if step <= version { step } else { u8::MAX }; STEP]).collect()
 }
 
-/// Saves a version of `old/stack`: the first one whole, and later ones as patches of a frequent name.
+/// Saves a version of `old/stack`: the first one whole, and later ones as the patches of fsyncs.
 fn save(cluster: &Cluster, version: u8) {
     let parent = (version > 1).then(|| Digest::of(&content(version - 1)));
     let end = u64::from(version) * STEP as u64;

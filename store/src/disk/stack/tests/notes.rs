@@ -1,65 +1,75 @@
-//! Tests of the copies that have only a note.
+//! Tests of the copies that 0.3.0 has left with only a note. `compat::released_data` opens one that it really wrote.
 
 use super::*;
-use crate::name::Name;
+use crate::disk::stack::tail::{NOTE_AT, NOTE_KIND, Note, TAIL_BYTES, TAIL_KIND};
+use crate::record::encode;
 
-/// Stores copy `child` as a patch of the copy before it, under the longest name.
-fn note(disk: &Disk, child: u128, bytes: &mut Vec<u8>) {
-    let patch = one_page_at(child as u64 * PAGE);
-    let data = change(bytes, &patch, child as u64);
-    let mut writer = disk.patch(copy(child - 1), patch, stack(9), 0).unwrap().unwrap();
-    writer.append(&data).unwrap();
-    let toc = Toc { name: "n".repeat(Name::MAX_BYTES).parse().unwrap(), ..toc(copy(child), bytes) };
-    disk.publish_noted(writer.finish().unwrap(), &toc, Uuid::from_u128(child)).unwrap();
+const TAIL: Tail = Tail { from: 0, secret: Uuid::max() };
+
+fn write_tail(disk: &Disk, tail: Tail) {
+    let mut half = encode(TAIL_KIND, &tail).unwrap();
+    half.resize(TAIL_BYTES / 2, 0);
+    fs::write(disk.tail(stack(2)), half.repeat(2)).unwrap();
 }
 
-fn exists(disk: &Disk, number: u128) -> bool {
-    disk.read_info(copy(number)).is_ok()
+/// Stores four copies, of which the last two have only a note. Returns the bytes of the last one.
+fn two_notes(disk: &Disk) -> Vec<u8> {
+    let mut bytes = two_copies(disk);
+    (3..=4).for_each(|child| derive(disk, (child - 1, child), &mut bytes, &one_page_at(PAGE)).unwrap());
+    let mut patches = fs::read(disk.patches(stack(2))).unwrap();
+    for copy in [3, 4].map(copy) {
+        let info = disk.read_info(copy).unwrap();
+        let first = info.position.unwrap().record - 1;
+        let pages = &mut patches[first as usize * PAGE_BYTES..][..2 * PAGE_BYTES];
+        let note = Note { info, first, checksum: crc32c::crc32c(pages) };
+        let sealed = encode(NOTE_KIND, &(&note, TAIL.seal(&note).unwrap())).unwrap();
+        pages[PAGE_BYTES + NOTE_AT..][..sealed.len()].copy_from_slice(&sealed);
+        fs::remove_file(disk.toc(copy)).unwrap();
+    }
+    fs::write(disk.patches(stack(2)), patches).unwrap();
+    write_tail(disk, TAIL);
+    bytes
+}
+
+/// Reads the directory like `cairnd fsck`.
+fn surveyed(disk: &Disk) -> Disk {
+    let disk = Disk::open(disk.dir()).unwrap();
+    disk.survey(&mut |_| Ok(())).unwrap();
+    disk
 }
 
 #[test]
-fn copy_gets_a_toc_only_if_it_outlives_two_shortenings() {
+fn survey_reads_the_notes_and_a_start_converts_them() {
     let (_dir, disk) = disk();
-    let mut bytes = two_copies(&disk);
-    (3..=4).for_each(|child| note(&disk, child, &mut bytes));
-    disk.unlink(copy(3)).unwrap();
-    disk.shorten_tails().unwrap();
-    let restarted = restart(&disk);
-    assert!(!exists(&restarted, 3) && !disk.toc(copy(4)).exists());
-    assert_eq!(digest_of(&restarted, 4), Digest::of(&bytes));
-    disk.shorten_tails().unwrap();
-    assert!(disk.toc(copy(4)).exists() && !disk.tail(stack(2)).exists());
+    let digest = Digest::of(&two_notes(&disk));
+    let toc_and_tail = || [disk.toc(copy(4)).exists(), disk.tail(stack(2)).exists()];
+    assert_eq!(digest_of(&surveyed(&disk), 4), digest);
+    assert_eq!(toc_and_tail(), [false, true]);
+    assert_eq!(scanned(&Disk::open(disk.dir()).unwrap()).unwrap().len(), 4);
+    assert_eq!(toc_and_tail(), [true, false]);
+    assert_eq!(digest_of(&restart(&disk), 4), digest);
 }
 
 #[test]
 fn note_counts_only_with_its_pages_and_its_secret() {
     let (_dir, disk) = disk();
-    let mut bytes = two_copies(&disk);
-    (3..=4).for_each(|child| note(&disk, child, &mut bytes));
-    let record = disk.read_info(copy(4)).unwrap().position.unwrap().record;
-    flip(&disk.patches(stack(2)), u64::from(record) * PAGE - 1);
+    two_notes(&disk);
+    let patches = disk.patches(stack(2));
+    flip(&patches, fs::metadata(&patches).unwrap().len() - PAGE - 1);
     flip(&disk.tail(stack(2)), 20);
-    assert_eq!([3, 4].map(|number| exists(&restart(&disk), number)), [true, false]);
-    fs::write(disk.tail(stack(2)), Tail { from: 0, secret: Uuid::nil() }.encode().unwrap()).unwrap();
-    assert!(!exists(&restart(&disk), 3));
+    assert_eq!([3, 4].map(|number| surveyed(&disk).is_noted(copy(number))), [true, false]);
+    write_tail(&disk, Tail { secret: Uuid::nil(), ..TAIL });
+    assert!(!surveyed(&disk).is_noted(copy(3)));
 }
 
 #[test]
 fn quarantined_copy_does_not_return_from_its_note() {
     let (_dir, disk) = disk();
-    note(&disk, 3, &mut two_copies(&disk));
+    two_notes(&disk);
+    let disk = restart(&disk);
+    // A start on a full disk leaves the tail.
+    write_tail(&disk, TAIL);
     disk.quarantine(copy(3)).unwrap();
     disk.forget(copy(3)).unwrap();
-    assert!(!exists(&restart(&disk), 3));
-}
-
-#[test]
-fn compaction_waits_only_while_a_stack_has_a_tail() {
-    let (_dir, disk) = disk();
-    let mut bytes = two_copies(&disk);
-    derive(&disk, (2, 3), &mut bytes, &Patch::checked(3 * BLOCK, vec![Edit::data(0..2 * BLOCK)]).unwrap()).unwrap();
-    note(&disk, 4, &mut bytes);
-    assert_eq!(disk.next_to_compact(3 * BLOCK), None);
-    (0..2).for_each(|_| disk.shorten_tails().unwrap());
-    assert_eq!(disk.next_to_compact(3 * BLOCK), Some(stack(2)));
+    assert_eq!(restart(&disk).read_info(copy(3)).unwrap_err().kind(), ErrorKind::NotFound);
 }

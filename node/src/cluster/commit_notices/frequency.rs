@@ -11,7 +11,7 @@ const FREQUENT_WEIGHT: usize = 4;
 
 /// The events of the current second and of the one before.
 #[derive(Debug)]
-pub struct Frequency<K>(Mutex<Counts<K>>);
+pub(super) struct Frequency<K>(Mutex<Counts<K>>);
 
 #[derive(Debug)]
 struct Counts<K> {
@@ -28,7 +28,7 @@ impl<K> Default for Frequency<K> {
 
 impl<K: Ord> Frequency<K> {
     /// Counts an event. Returns whether the key has `min` earlier ones in those two seconds.
-    pub fn is_frequent(&self, key: K, min: usize, now: Duration) -> bool {
+    pub(super) fn is_frequent(&self, key: K, min: usize, now: Duration) -> bool {
         let Counts { second, current, previous } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in (*second..now.as_secs()).take(2) {
             *previous = std::mem::take(current);
