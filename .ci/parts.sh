@@ -128,7 +128,7 @@ part_reftest() {
 
 part programs 'the other real programs, containers and file systems' "$capture store/src/disk $external" \
     'programs::appended_log_ programs::cuts_ programs::etcd_ programs::memory_map_ programs::postgres_that_is_killed_
-     programs::prometheus_ programs::redis_ external::containers:: external::file_systems::'
+     programs::prometheus_ programs::redis_ programs::upgrade:: external::containers:: external::file_systems::'
 
 part cuts '[COUNT] SQLite and PostgreSQL recover from 200 cuts each' "$capture $external/programs"
 part_cuts() {

@@ -1,7 +1,8 @@
 //! Unmodified programs under `cairn run` survive the loss of their machine and a move, while a client writes.
 //!
 //! Each file in `programs/` describes one program: its command line, how a client adds the records 1, 2, 3…, and how
-//! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`.
+//! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`, and
+//! `upgrade` changes the release under one of them.
 //!
 //! `CAIRN_TEST_CUTS=200 cargo test-all --test extended programs::cuts_` recovers 200 cuts of each database
 //! instead of 3.
@@ -14,6 +15,7 @@ mod prometheus;
 mod redis;
 mod room;
 mod scripts;
+mod upgrade;
 mod writer;
 
 use std::fs;

@@ -17,6 +17,7 @@ use std::{env, thread};
 use cairn_client_protocol::key::local::RUNTIME_VARIABLE;
 use cairn_tests::agent::{Agent, is_gone};
 use cairn_tests::chance::Chance;
+use cairn_tests::released::V0_3_0;
 use cairn_tests::wait::until;
 use cairn_tests::{bins, mounts};
 use rustix::process::Signal;
@@ -92,6 +93,8 @@ struct Tally {
     losses: [u64; 4],
     /// Losses after which the same machine continued.
     returns: u64,
+    /// Losses after which an agent of 0.3.0 took over from one of this build.
+    by_old: u64,
     /// Leases that expired without a fault, as on a busy host. The records are checked after these too.
     expiries: u64,
     acknowledged: u64,
@@ -130,14 +133,15 @@ fn no_acknowledged_record_is_lost_with_a_machine() {
     });
 
     println!(
-        "| Program | Kills | Power cuts | Partitions | Blackouts | Returns | Expiries | Acknowledged | Missing | Passed |"
+        "| Program | Kills | Power cuts | Partitions | Blackouts | Returns | By 0.3.0 | Expiries | Acknowledged | Missing | Passed |"
     );
-    println!("|---|---|---|---|---|---|---|---|---|---|");
+    println!("|---|---|---|---|---|---|---|---|---|---|---|");
     let results = results.into_inner().unwrap();
     for (name, (tally, has_passed)) in &results {
-        let Tally { losses: [kills, cuts, partitions, blackouts], returns, expiries, acknowledged, missing } = tally;
-        let cells =
-            [kills, cuts, partitions, blackouts, returns, expiries, acknowledged, missing].map(u64::to_string);
+        let Tally { losses: [kills, cuts, partitions, blackouts], returns, by_old, expiries, acknowledged, missing } =
+            tally;
+        let cells = [kills, cuts, partitions, blackouts, returns, by_old, expiries, acknowledged, missing]
+            .map(u64::to_string);
         println!("| {name} | {} | {has_passed} |", cells.join(" | "));
     }
     assert_eq!(results.iter().filter(|(_, (_, has_passed))| *has_passed).count(), chosen.len());
@@ -164,7 +168,9 @@ fn run_apart(test: &str, name: &str, losses: usize, flags: &str) -> (Tally, bool
 }
 
 fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usize, flags: &str) {
-    let mut room = Room::start(root, program, flags);
+    // Another user may be unable to reach the released program.
+    let is_mixed = losses >= LOSSES.len() && program.user().is_none();
+    let mut room = Room::start(root, program, flags, is_mixed.then(|| V0_3_0.program("cairn")).flatten());
     let mut owner = Owner::find(&room, program);
     let mut tally = Tally::default();
     let mut chance = Chance::new(1);
@@ -197,6 +203,7 @@ fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usi
 
         tally.losses[loss as usize] += 1;
         tally.returns += u64::from(owner.start.machine == lost);
+        tally.by_old += u64::from(owner.start.machine != lost && room.old_cairn_on(owner.start.machine).is_some());
         fs::write(root.join(TALLY_FILE), serde_json::to_vec(&tally).unwrap()).unwrap();
         let step = format!("{loss:?} of n{}, then n{}", lost + 1, owner.start.machine + 1);
         println!("{name}: {step}: {} of {} missing ({:.1?})", tally.missing, tally.acknowledged, begun.elapsed());

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::key::local::RuntimeDir;
 use cairn_store::node::Role;
@@ -15,7 +15,7 @@ use cairn_tests::site::image::Image;
 use cairn_tests::site::network::Network;
 use cairn_tests::site::{Host, Site};
 use cairn_tests::wait::until;
-use cairn_tests::{files, mounts, run};
+use cairn_tests::{bins, files, mounts, run};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::machine::{Machine, isolated};
@@ -35,11 +35,18 @@ pub(super) struct Room<'a> {
     root: &'a Path,
     program: &'a dyn Program,
     flags: &'a str,
+    /// The program of the last machine's agent, if that is of an older release.
+    old_cairn: Option<PathBuf>,
 }
 
 impl<'a> Room<'a> {
     /// Starts the nodes in `root`, and the program on the first machine.
-    pub(super) fn start(root: &'a Path, program: &'a dyn Program, flags: &'a str) -> Self {
+    pub(super) fn start(
+        root: &'a Path,
+        program: &'a dyn Program,
+        flags: &'a str,
+        old_cairn: Option<PathBuf>,
+    ) -> Self {
         let network = Network::make(MACHINES).unwrap();
         let account = program.user().map(|user| Account::named(user).unwrap());
         let secret = files::random(root, "secret", 32, 1);
@@ -63,7 +70,8 @@ impl<'a> Room<'a> {
             rustix::fs::syncfs(File::open(&machine.home).unwrap()).unwrap();
         }
         let site = Site::found(hosts).unwrap();
-        let mut room = Self { agents: Default::default(), machines, site, disks, network, root, program, flags };
+        let mut room =
+            Self { agents: Default::default(), machines, site, disks, network, root, program, flags, old_cairn };
         let agent = room.agent(0);
         room.agents[0].insert(agent).until("started");
         room
@@ -129,6 +137,11 @@ impl<'a> Room<'a> {
         self.agents.iter().flatten().for_each(|agent| agent.signal(signal));
     }
 
+    /// Returns the program of a machine's agent, if that is of an older release.
+    pub(super) fn old_cairn_on(&self, index: usize) -> Option<PathBuf> {
+        self.old_cairn.clone().filter(|_| index == MACHINES - 1)
+    }
+
     fn agent(&self, index: usize) -> Agent {
         let machine = &self.machines[index];
         let host = &self.site.hosts[index];
@@ -136,7 +149,9 @@ impl<'a> Room<'a> {
         endpoints.rotate_left(index);
         let mut cairn = match machine.account {
             Some(account) => isolated(account.cairn_at(self.root, &host.dir, &endpoints.join(","), &machine.home)),
-            None => run::cairn(&endpoints.join(","), [""; 0]),
+            None => {
+                run::cairn_by(&self.old_cairn_on(index).unwrap_or_else(bins::cairn), &endpoints.join(","), [""; 0])
+            }
         };
         let program = self.program.command(machine);
         cairn.args(["run", NAME, "--standby", "--state"]).arg(machine.state().join(""));
