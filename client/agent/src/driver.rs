@@ -34,7 +34,7 @@ use futures::future::LocalBoxFuture;
 use tokio::time::timeout;
 
 use super::host::{Clock, GuardMessage, GuardedCommand, Hook, Host, MachineStep};
-use super::machine::{Action, Capture, Ended, Event, Exit, Look, Machine, Order, Task, Topic};
+use super::machine::{Action, Capture, Cut, Ended, Event, Exit, Look, Machine, Order, Task, Topic};
 use agent::Agent;
 use fsyncs::Commits;
 use name::{Claim, Follower};
@@ -344,12 +344,7 @@ impl<'a, H: Host> Driver<'a, H> {
             }
             event = or_pending(self.keeper.as_mut().map(Keeper::next)) => event,
             claim = self.asking.next() => self.on_reply(claim).await,
-            event = self.saving.next() => {
-                if let Event::Inspected(look) = event {
-                    self.look = look;
-                }
-                event
-            }
+            event = self.saving.next() => self.on_save_step(event),
             (commits, event) = self.syncing.next() => {
                 self.serve_fsyncs(commits);
                 event
@@ -377,6 +372,20 @@ impl<'a, H: Host> Driver<'a, H> {
             event = self.reports.serve() => event,
             () = self.heartbeat.next() => Event::Tick,
             () = or_pending(wake) => Event::Tick,
+        }
+    }
+
+    /// Checks that the command has outlived a look or a cut. Its crash closes a half-written file before the guard can
+    /// report it, and that file must not count as finished.
+    fn on_save_step(&mut self, event: Event) -> Event {
+        let is_exiting = || self.command.as_ref().is_some_and(GuardedCommand::is_exiting);
+        match event {
+            Event::Inspected(look) => {
+                self.look = look.map(|look| Look { is_exiting: is_exiting(), ..look });
+                Event::Inspected(self.look)
+            }
+            Event::Cut(Cut::Taken(_), paused) if is_exiting() => Event::Cut(Cut::Interrupted, paused),
+            event => event,
         }
     }
 

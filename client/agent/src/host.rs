@@ -139,6 +139,11 @@ pub trait GuardedCommand {
     /// Kills the command with all its descendants.
     async fn kill(&self);
 
+    /// Returns whether the command is known to be exiting or gone, although the guard has not reported that yet.
+    fn is_exiting(&self) -> bool {
+        false
+    }
+
     /// Returns how the guard failed, if the command was killed for that reason.
     fn guard_failure(&self) -> Option<&'static str>;
 }

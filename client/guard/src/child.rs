@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use cairn_client_agent::host::{GuardMessage, GuardedCommand};
 use cairn_client_agent::machine::Ended;
 use cairn_client_protocol::lease::Term;
-use cairn_store::proc::OWN_PROGRAM;
-use rustix::process::Pid;
+use cairn_store::proc::{OWN_PROGRAM, Process};
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
 use tokio::process::Command;
 use tokio::sync::watch;
 
@@ -44,6 +45,8 @@ impl Guarded for Descendants {
 /// A running command. Dropping this kills it and all its descendants.
 pub struct GuardedChild {
     link: GuardLink,
+    /// The command's first process, once it has started.
+    main: Option<Pid>,
     has_mount: bool,
     /// The reason why this process had to kill the command in place of the guard.
     guard_failure: Option<&'static str>,
@@ -74,7 +77,7 @@ impl GuardedChild {
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
         let link = GuardLink::start(guard, Descendants, terms, pauser).await?;
-        Ok(Self { link, has_mount: program.mount.is_some(), guard_failure: None })
+        Ok(Self { link, main: None, has_mount: program.mount.is_some(), guard_failure: None })
     }
 
     /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
@@ -92,6 +95,10 @@ impl GuardedChild {
 impl GuardedCommand for GuardedChild {
     async fn next(&mut self) -> GuardMessage {
         let failure = match self.link.next().await {
+            Ok(message @ GuardMessage::Started { pid }) => {
+                self.main = Pid::from_raw(pid);
+                return message;
+            }
             Ok(message) => return message,
             Err(failure) => failure,
         };
@@ -106,6 +113,16 @@ impl GuardedCommand for GuardedChild {
 
     async fn kill(&self) {
         self.link.send(AgentMessage::Kill).await;
+    }
+
+    fn is_exiting(&self) -> bool {
+        let Some(main) = self.main else { return false };
+        let mut threads = Process::of(main.as_raw_nonzero()).threads().filter_map(|thread| thread.stat()).peekable();
+        match threads.peek() {
+            Some(_) => threads.all(|thread| thread.is_exiting),
+            // The process may only be hidden.
+            None => test_kill_process(main) == Err(Errno::SRCH),
+        }
     }
 
     fn guard_failure(&self) -> Option<&'static str> {

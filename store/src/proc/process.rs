@@ -14,6 +14,8 @@ use super::{ROOT, field, read_text};
 
 /// Unit of the times in `stat` (`USER_HZ`), which is the same on all supported platforms.
 const TICK_MILLIS: u64 = 10;
+/// The flag in `stat` of a thread that has begun to exit.
+const PF_EXITING: u64 = 4;
 
 /// A process or a thread, which may have exited or be hidden. It is displayed with its id and its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +30,8 @@ pub struct Stat {
     pub parent: i32,
     /// Whether any of its threads has not exited.
     pub is_alive: bool,
+    /// Whether this thread has begun to exit. The kernel closes its files only afterwards.
+    pub is_exiting: bool,
     /// Its CPU time, in user mode and in the kernel.
     pub cpu: Duration,
     /// The same for its reaped children.
@@ -141,6 +145,7 @@ impl Stat {
             parent: at(4)?.parse().ok()?,
             // A zombie main thread may still have running threads. A process that is being reaped has no threads.
             is_alive: number(20)? > u64::from(state == b'Z'),
+            is_exiting: number(9)? & PF_EXITING != 0,
             cpu: time(14)? + time(15)?,
             children_cpu: time(16)? + time(17)?,
             started_by: time(22)? + Duration::from_millis(TICK_MILLIS),
@@ -176,7 +181,7 @@ mod tests {
         let [cpu, children_cpu, started_by] = [110, 150, 1000].map(Duration::from_millis);
         assert_eq!(
             stat("7 (a) Z 1) S 5", 1),
-            Stat { state: b'S', parent: 5, is_alive: true, cpu, children_cpu, started_by }
+            Stat { state: b'S', parent: 5, is_alive: true, is_exiting: false, cpu, children_cpu, started_by }
         );
         assert_eq!(Stat::parse(""), None);
     }

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use cairn_tests::Cluster;
 use cairn_tests::agent::{Agent, words};
+use cairn_tests::cluster::gone;
 use cairn_tests::probe::sample;
 use cairn_tests::wait::until;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 const FAST: [&str; 4] = ["--every", "200ms", "--replicas", "0"];
 
@@ -57,6 +58,30 @@ fn partial_state_of_a_killed_command_is_not_saved() {
     assert_eq!(load(&cluster, "2"), "new\n");
     again.signal(Signal::TERM);
     again.end().expect(0);
+}
+
+#[test]
+fn half_a_checkpoint_is_not_saved_while_the_guard_has_yet_to_report_the_crash() {
+    let cluster = Cluster::start(1, 0);
+    let script = r#"echo "guard $PPID"; echo "command $$"; until [ -e "$CAIRN_STATE.go" ]; do sleep 0.05; done
+        kill -STOP $PPID; exec 3> "$CAIRN_STATE"; echo half >&3; exit 9"#;
+    let count = r#"if grep -q half "$CAIRN_STATE"; then printf x >> "${CAIRN_STATE%/*}/looks"; fi"#;
+    fs::write(cluster.scratch().join("state"), "whole\n").unwrap();
+    // Only the test starts saves, so none overlaps with the write.
+    let flags = ["--every", "never", "--replicas", "0", "--restarts", "0", "--before-save", count];
+    let path = cluster.scratch().join("state");
+    let mut agent = Agent::start(cluster.command("n1", words("app", &path, &flags, script)));
+    agent.until("started");
+    let [guard, command] = ["guard ", "command "].map(|line| agent.until_output(line).parse().unwrap());
+    fs::write(path.with_extension("go"), "").unwrap();
+    until("the command has exited", || gone(command).then_some(()));
+    until("a second save follows the first", || {
+        agent.signal(Signal::USR1);
+        fs::read(cluster.scratch().join("looks")).ok().filter(|looks| looks.len() >= 2)
+    });
+    kill_process(Pid::from_raw(guard).unwrap(), Signal::CONT).unwrap();
+    agent.end().expect(9);
+    assert_eq!(cluster.show("n1", "app")["head"], 1);
 }
 
 #[test]

@@ -339,6 +339,8 @@ pub struct Look {
     pub is_overtaken: bool,
     /// Whether the command has ended and left a directory without a visible entry.
     pub is_bare: bool,
+    /// Whether the command has begun to exit, and its result is still unknown.
+    pub is_exiting: bool,
     /// Whether the state is a single file, and the command has kept writing to a side file that is not saved.
     pub has_side_file: bool,
     /// Whether a cut costs only its changes, whereas a copy costs the whole state.
@@ -358,6 +360,7 @@ impl Look {
             follows_cut: false,
             is_overtaken: false,
             is_bare: false,
+            is_exiting: false,
             has_side_file: false,
             prefers_cut: false,
         }

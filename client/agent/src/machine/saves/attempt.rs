@@ -20,6 +20,9 @@ pub(super) const CHECKPOINT_POLL: Duration = Duration::from_millis(250);
 /// The wait for a checkpoint ends this long before the change would be reported as overdue.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(2);
 
+/// The reason for waiting for the result of the command.
+const STOPPING: &str = "the command is stopping";
+
 /// Maximum number of further cuts in one save, while the application's own saves overtake them.
 const RETAKES_MAX: u32 = 3;
 
@@ -54,6 +57,9 @@ impl Attempt {
 impl Saves {
     pub(super) fn inspected(&mut self, context: &mut Context<'_>, goal: Goal, look: Option<Look>) -> SaveProgress {
         let Some(look) = look else { return self.missing(context, goal) };
+        if look.is_exiting {
+            return SaveProgress::Held(STOPPING.into());
+        }
         self.look = Some(look);
         if goal.is_live() {
             self.cuts.observe(context.settings, &look);
@@ -237,7 +243,7 @@ impl Saves {
                 }
                 self.read(context, attempt)
             }
-            Cut::Interrupted => SaveProgress::Held("the command is stopping".into()),
+            Cut::Interrupted => SaveProgress::Held(STOPPING.into()),
         }
     }
 
