@@ -59,6 +59,7 @@ struct Round<'a> {
 }
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
+    cluster.become_operator().await?;
     let mut owner = "n1".to_owned();
     for trouble in [
         Trouble::Claim,
