@@ -117,7 +117,6 @@ impl Disk {
         // durable before copies are reported to other nodes and before the log is purged.
         folders.push(self.snapshots());
         folders.iter().try_for_each(|folder| self.sync_folder(folder))?;
-        self.convert_tails()?;
         self.sweep_stacks()
     }
 

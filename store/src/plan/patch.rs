@@ -21,6 +21,8 @@ const RECORDS_DUE_MIN: u64 = 16 << 10;
 const RECORDS_DUE_MAX: u64 = 1 << 20;
 /// A stack with this multiple of that number takes no more patches.
 const RECORDS_FULL_FACTOR: u64 = 4;
+/// Size of the patches that any stack takes, in bytes. A small state may get hundreds between two compactions.
+const FULL_BYTES_MIN: u64 = 32 << 20;
 
 /// Returns the patch that overwrites every block whose checksum has changed. `holes` are those of the new version.
 pub fn changed_blocks(old: &BlockTable, new: &BlockTable, holes: &[Range<u64>], edits_max: usize) -> Patch {
@@ -82,7 +84,7 @@ fn records_due(size: u64) -> u64 {
 
 /// Returns whether a stack takes no more patches, because its compaction has failed or is far behind.
 pub fn is_full(patches: u64, records: u32, size: u64) -> bool {
-    patches > size.saturating_mul(2).max(BLOCK_BYTES as u64)
+    patches > size.saturating_mul(2).max(FULL_BYTES_MIN)
         || u64::from(records) >= RECORDS_FULL_FACTOR * records_due(size)
 }
 

@@ -209,7 +209,8 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         sent(&UploadDone(Ok(Held { ticket: "ticket".into(), hold_every: Duration::from_secs(5) }))),
     ];
     let Sealed { digest, time, .. } = sealed;
-    let patch = PatchPush { push: push.clone(), predecessor: Predecessor::of(&push), digest, time, reserved: true };
+    let patch =
+        PatchPush { push: push.clone(), predecessor: Predecessor::of(&push), digest, time, allows_note: true };
     named([
         ("small-patch", sent(&SmallPatchPush { offer: patch, parent: digest, length: 9 })),
         ("upload", upload.concat()),

@@ -58,9 +58,9 @@ pub struct PatchPush {
     pub digest: Digest,
     /// The sender's log time.
     pub time: LogTime,
-    /// Ignored. Nodes of 0.3.0 send and expect this field.
+    /// Whether a holder of 0.3.0 may write a note and postpone its compaction. Newer holders ignore it.
     #[serde(rename = "is_frequent")]
-    pub reserved: bool,
+    pub allows_note: bool,
 }
 
 /// A [`PatchPush`] in one message. The client's [patch file](cairn_store::disk::read_patch_file) follows the frame. The

@@ -38,6 +38,7 @@ pub async fn collect(core: Arc<Core>) {
     // Catch up first: only a current state shows which copies should be here.
     while !core.stop.is_set() && core.cluster.read(core.env.clock.now() + core.limits.idle).await.is_err() {}
     let mut compared: Option<Duration> = None;
+    let mut are_tails_converted = false;
     let mut parents = Parents::default();
     let mut last_copies = LastCopies::default();
     while !core.stop.is_set() {
@@ -50,6 +51,7 @@ pub async fn collect(core: Arc<Core>) {
             }
             let gone = pass(&core, &mut parents, &mut last_copies).await?;
             last_copies.end_pass(&core);
+            are_tails_converted = are_tails_converted || convert_tails(&core).await?;
             io::Result::Ok(gone)
         };
         let delay = match passed.await {
@@ -68,6 +70,17 @@ pub async fn collect(core: Arc<Core>) {
             }
         };
         core.env.clock.sleep(delay).await;
+    }
+}
+
+/// Converts the copies that 0.3.0 has left without a `.toc`. Returns false if that must wait for free space.
+async fn convert_tails(core: &Core) -> io::Result<bool> {
+    if core.storage.space.is_low() {
+        return Ok(false);
+    }
+    match core.env.on_disk(Disk::convert_tails).await {
+        Err(error) if error.kind() == ErrorKind::StorageFull => Ok(false),
+        converted => converted.map(|()| true),
     }
 }
 

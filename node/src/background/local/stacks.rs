@@ -10,6 +10,8 @@ use crate::support::repeats::routine;
 
 /// Delay between two passes.
 const PASS_DELAY: Duration = Duration::from_secs(1);
+/// A stack within this fraction of the largest small copy is not compacted. That is 256 KiB.
+const GRACE_DIVISOR: u64 = 4;
 
 /// Finds the copies that share damage, until the node stops. It does not wait for a compaction, which may take long.
 pub async fn follow_damage(core: Arc<Core>) {
@@ -23,6 +25,7 @@ pub async fn follow_damage(core: Arc<Core>) {
 
 /// Compacts and removes stacks, until the node stops.
 pub async fn keep_stacks(core: Arc<Core>) {
+    core.env.disk.set_compaction_grace(core.limits.small_bytes / GRACE_DIVISOR);
     while !core.stop.is_set() {
         match pass(&core).await {
             Ok(()) => {}

@@ -23,7 +23,7 @@ impl Pushing<'_> {
             predecessor: self.predecessor,
             digest: source.table.digest(),
             time,
-            reserved: false,
+            allows_note: source.small.is_some(),
         };
         if let Some(small) = &source.small
             && let Some(receipt) = self.run_small_patch(offer.clone(), small).await?

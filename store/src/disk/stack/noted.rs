@@ -1,7 +1,7 @@
 //! Copies that 0.3.0 has published by a note in the [tail](super::tail) of their stack.
 //!
-//! A start gives each a `.toc`, and removes the tails. It also finds deleted copies, which the collector deletes again.
-//! On a full disk, and for `cairnd fsck` and `export`, the notes are only read into memory.
+//! A start only reads the notes into memory, so it is quick and works on a full disk. It also finds deleted copies. The
+//! collector deletes those again, and then converts the others.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -38,17 +38,12 @@ impl Disk {
         self.notes.lock().contains_key(&copy)
     }
 
-    /// Gives a `.toc` to each copy that has only a note, and then removes the tails. On a full disk they stay until the
-    /// next start.
-    pub(in crate::disk) fn convert_tails(&self) -> io::Result<()> {
+    /// Gives a `.toc` to each copy that has only a note, and then removes the tails.
+    pub fn convert_tails(&self) -> io::Result<()> {
         let copies: Vec<CopyId> = self.notes.lock().keys().copied().collect();
-        let written = copies.into_iter().try_for_each(|copy| {
+        for copy in copies {
             let _lock = self.lock_copy(copy);
-            self.write_noted(copy)
-        });
-        match written {
-            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => return Ok(()),
-            written => written?,
+            self.write_noted(copy)?;
         }
         for stack in self.stacks()? {
             if self.exists(&self.tail(stack))? {

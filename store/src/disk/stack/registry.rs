@@ -39,6 +39,8 @@ struct Stacks {
     /// The stacks that may have lost their last user.
     released: BTreeSet<StackId>,
     due: BTreeSet<StackId>,
+    /// Size up to which a stack is never due, in bytes.
+    grace: u64,
     /// The damage that nobody has taken yet. Its copies are listed when it is taken.
     damage: BTreeMap<StackId, Damage>,
     caches: Caches,
@@ -166,6 +168,10 @@ impl Registry {
         self.lock().due.pop_first()
     }
 
+    pub(super) fn set_grace(&self, bytes: u64) {
+        self.lock().grace = bytes;
+    }
+
     pub(super) fn count_due(&self) -> usize {
         self.lock().due.len()
     }
@@ -264,6 +270,11 @@ impl Stacks {
 impl WritePermit {
     fn new(registry: &Registry, stack: StackId, units: UnitCache) -> Self {
         Self { registry: registry.clone(), stack, units, is_due: false, replaces: None }
+    }
+
+    /// Returns the size up to which the stack is never due, in bytes.
+    pub(super) fn grace(&self) -> u64 {
+        self.registry.lock().grace
     }
 
     /// Closes the stack because a block of the parent has failed verification.

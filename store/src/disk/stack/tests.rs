@@ -117,10 +117,6 @@ proptest! {
             bounds.sort_unstable();
             bounds.chunks_exact(2).for_each(|pair| patch.push(Edit { bytes: pair[0].0..pair[1].0, is_hole: pair[0].1 }));
             let patch = patch.finish();
-            // The stack of a version that has shrunk may be full.
-            if disk.patch(copy(parent), patch.clone(), stack(parent + 1), 0).unwrap().is_none() {
-                break;
-            }
             derive(&disk, (parent, parent + 1), &mut bytes, &patch).unwrap();
             versions.push(bytes);
         }
@@ -277,6 +273,20 @@ fn compaction_moves_the_newest_copy_to_a_new_base() {
     assert_eq!(changes(&disk).unwrap().edits(), [Edit::data(0..2 * BLOCK)], "the last patches are still known");
     assert_eq!((disk.stacks().unwrap(), disk.next_to_compact()), (vec![stack(9)], None));
     assert_eq!(digest_of(&restart(&disk), 3), Digest::of(&bytes));
+}
+
+#[test]
+fn tiny_state_is_due_only_after_the_grace_and_takes_hundreds_of_patches() {
+    let (_dir, disk) = disk();
+    disk.set_compaction_grace(64 * PAGE);
+    let mut bytes = noise(0, PAGE);
+    put(&disk, copy(1), &bytes);
+    let patch = Patch::checked(PAGE, vec![Edit::data(0..1)]).unwrap();
+    for child in 2..=200 {
+        derive(&disk, (child - 1, child), &mut bytes, &patch).unwrap();
+        // Each copy takes a page and a record.
+        assert_eq!(disk.count_to_compact(), usize::from(child > 32), "copy {child}");
+    }
 }
 
 #[test]

@@ -75,6 +75,11 @@ impl Disk {
         [self.tail_draft(stack), self.tail(stack)].iter().try_for_each(|path| self.remove(path).map(drop))
     }
 
+    /// Exempts stacks of up to this many bytes from compaction. A tiny state would be compacted after every patch.
+    pub fn set_compaction_grace(&self, bytes: u64) {
+        self.registry.set_grace(bytes);
+    }
+
     /// Takes a stack whose patches are due for compaction. A stack becomes due only by a new patch, which may
     /// have failed.
     pub fn next_to_compact(&self) -> Option<StackId> {

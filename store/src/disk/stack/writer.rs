@@ -90,7 +90,7 @@ impl PatchWriter {
             }
             let rewritten = self.rewrite(index);
             // The pages of a patch that is abandoned take space too.
-            self.permit.is_due = is_due(&self.file, &self.parent);
+            self.permit.is_due = is_due(&self.permit, &self.file, &self.parent);
             rewritten?;
             self.data.clear();
             self.next = self.changed_from(index + 1);
@@ -118,7 +118,7 @@ impl PatchWriter {
         let content = PatchedCopy { layout: Arc::new(layout), ..parent };
         let record = Record::Patch(record).encode()?;
         file.buffer(&record);
-        permit.is_due = is_due(&file, &content);
+        permit.is_due = is_due(&permit, &file, &content);
         file.flush()?;
         crash_point!("patch.written");
         Ok(Unpublished { permit, file, content })
@@ -267,8 +267,9 @@ impl PatchWriter {
 }
 
 /// Returns whether the stack with this file of patches and this newest version needs a new base.
-fn is_due(file: &PatchFile, newest: &PatchedCopy) -> bool {
+fn is_due(permit: &WritePermit, file: &PatchFile, newest: &PatchedCopy) -> bool {
     needs_compaction(file.length, newest.layout.depth, newest.base.size(), newest.size())
+        && file.length + newest.base.size() > permit.grace()
 }
 
 /// The effect of a patch on one page. A later variant outweighs an earlier one.

@@ -97,6 +97,9 @@ pub(super) fn add_note_and_kill(cluster: &Cluster) {
 /// Patches `old/stack` once more, and loads each of its versions.
 pub(super) fn assert_stack(cluster: &Cluster) {
     save(cluster, 4);
+    let has_tail =
+        || files::names(&cluster.node("n1").dir.join("segments")).iter().any(|name| name.ends_with(".tail"));
+    until("the notes are converted", || (!has_tail()).then_some(()));
     for version in 1..=4 {
         let load = ["load", "old/stack", "--version", &version.to_string(), "--out", "-"];
         assert!(cluster.cairn("n1", load).expect(0).stdout == content(version), "version {version}");

@@ -39,13 +39,14 @@ fn surveyed(disk: &Disk) -> Disk {
 }
 
 #[test]
-fn survey_reads_the_notes_and_a_start_converts_them() {
+fn noted_copy_opens_before_and_after_its_conversion() {
     let (_dir, disk) = disk();
     let digest = Digest::of(&two_notes(&disk));
     let toc_and_tail = || [disk.toc(copy(4)).exists(), disk.tail(stack(2)).exists()];
     assert_eq!(digest_of(&surveyed(&disk), 4), digest);
-    assert_eq!(toc_and_tail(), [false, true]);
     assert_eq!(scanned(&Disk::open(disk.dir()).unwrap()).unwrap().len(), 4);
+    assert_eq!(toc_and_tail(), [false, true]);
+    restart(&disk).convert_tails().unwrap();
     assert_eq!(toc_and_tail(), [true, false]);
     assert_eq!(digest_of(&restart(&disk), 4), digest);
 }
@@ -67,8 +68,6 @@ fn quarantined_copy_does_not_return_from_its_note() {
     let (_dir, disk) = disk();
     two_notes(&disk);
     let disk = restart(&disk);
-    // A start on a full disk leaves the tail.
-    write_tail(&disk, TAIL);
     disk.quarantine(copy(3)).unwrap();
     disk.forget(copy(3)).unwrap();
     assert_eq!(restart(&disk).read_info(copy(3)).unwrap_err().kind(), ErrorKind::NotFound);
