@@ -38,8 +38,8 @@ use serde::de::DeserializeOwned;
 
 const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 
-/// Internal types whose name in the released `Debug` text is another one. The name is not sent.
-const RENAMED: [(&str, &str); 1] = [("GlobalReport", "TierWord")];
+/// Internal types and fields whose name in the released `Debug` text is another one. The name is not sent.
+const RENAMED: [(&str, &str); 2] = [("GlobalReport", "TierWord"), ("allows_note", "is_frequent")];
 
 /// Requests and replies that contain openraft types. Their `Debug` text may change, but their bytes must not.
 const RAFT_REQUESTS: [&str; 4] = ["Append", "Vote", "PreVote", "Transfer"];
@@ -59,6 +59,7 @@ fn unhex(text: &str) -> Vec<u8> {
 
 /// Formats a message as a fixture line.
 fn line(name: &str, bytes: &[u8], meaning: &str) -> String {
+    let meaning = RENAMED.iter().fold(meaning.to_owned(), |text, (now, released)| text.replace(now, released));
     format!("{name} {} {meaning}", hex(bytes)).trim_end().to_owned() + "\n"
 }
 
@@ -97,7 +98,7 @@ fn compare(file: &str, write: impl Fn() -> Vec<String>, again: impl Fn(&str, &[u
 
 /// Formats a request or reply as a fixture line. Messages named in `opaque` get no `Debug` text.
 fn call<T: Serialize + Debug>(message: &T, opaque: &[&str]) -> String {
-    let meaning = RENAMED.iter().fold(format!("{message:?}"), |text, (now, released)| text.replace(now, released));
+    let meaning = format!("{message:?}");
     let name = meaning.split(|c: char| !c.is_alphanumeric()).next().unwrap().to_owned();
     let bytes = options().serialize(message).unwrap();
     line(&name, &bytes, if opaque.contains(&name.as_str()) { "" } else { &meaning })
