@@ -4,6 +4,7 @@
 #   tests/sync-bench.sh DIRECTORY-OF-PROGRAMS [PART…]      # default: all parts
 #
 # write  a synced write of 4 KiB under --sync, beside a put of 4 KiB into three members of etcd
+# delay  the same write with DELAY_MS in each direction between the nodes, beside the same relay without a delay
 # sync   pgbench under --sync, beside PostgreSQL with two synchronous standbys
 # mount  pgbench under --capture mount, beside PostgreSQL without an agent
 # large  lag and CPU time per version for scattered writes to a large file, beside a small one
@@ -12,19 +13,18 @@
 # needs 35 GiB on ext4. LOGS names a directory that receives the logs. A part that fails does not end the others.
 set -euo pipefail
 : "${ROUNDS:=3}" "${ROUND:=6}" "${SCALE:=8}" "${CLIENTS:=8}" "${LARGE_MIB:=5120}" "${SMALL_MIB:=512}" "${FLAGS:=}"
+: "${DELAY_MS:=1}"
 
-all=(write sync mount large)
+all=(write delay sync mount large)
 . "$(dirname "$0")/patch-bench/parts.sh"
 need fusermount3 fuse3
 read -ra flags <<< "--lease 30s $FLAGS"
+relay=$PWD/tests/patch-bench/relay.py
 
 part_write() {
     need etcd etcd-server
     start_cluster
-    create_state state 16
-    start_agent agent n1 app state/ --sync "${flags[@]}" -- "${python[@]}" write_synced state/data "$ROUND" result
-    wait_for agent has_lines 1 '^idle' agent.log
-    synced_round() { play_round agent; cat result; }
+    start_synced_writer
     for _ in $(seq "$ROUNDS"); do
         with_cpu agent synced_round >> own
         # This makes four measurements, of which only the last is used.
@@ -35,6 +35,35 @@ part_write() {
     cpu_row write
     stop_and_check agent app state
 }
+
+part_delay() {
+    local ports
+    start_cluster
+    stop dev
+    mapfile -t ports < <(sed -nE 's/^(rpc|data) = ".*:([0-9]+)"$/\2/p' nodes/*/cairnd.toml)
+    start relay "${python[0]}" "$relay" "$DELAY_MS" "${ports[@]}"
+    wait_for relay grep -qs ^ready relay.log
+    for name in n1 n2 n3; do
+        start "$name" "$programs/cairnd" start --config "nodes/$name/cairnd.toml" --set node.advertise=127.0.0.2
+    done
+    wait_for n1 succeeds cairn cluster health
+    start_synced_writer
+    for _ in $(seq "$ROUNDS"); do
+        kill -USR1 "${pids[relay]}"
+        synced_round >> own
+        kill -USR2 "${pids[relay]}"
+        synced_round >> peer
+    done
+    compare "A synced write, with $DELAY_MS ms in each direction" ms 'no delay' 'one round trip more'
+    stop_and_check agent app state
+}
+
+start_synced_writer() {
+    create_state state 16
+    start_agent agent n1 app state/ --sync "${flags[@]}" -- "${python[@]}" write_synced state/data "$ROUND" result
+    wait_for agent has_lines 1 '^idle' agent.log
+}
+synced_round() { play_round agent; cat result; }
 
 part_sync() {
     start_databases --sync
