@@ -1,7 +1,7 @@
 //! State shared by all clients, and the execution of one call from its request to its entry in the history.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(super) struct Desk {
     pub(super) contents: RefCell<BTreeMap<RequestId, (InMemory, Option<Digest>)>>,
     /// The bytes of each version that a client has tried to save, if they are worth patching.
     pub(super) versions: RefCell<BTreeMap<Digest, Rc<[u8]>>>,
+    /// The digest of every version that a client has tried to save.
+    pub(super) digests: RefCell<BTreeSet<Digest>>,
     /// Allows only one network fault at a time, because the end of one heals all links.
     pub(super) network: tokio::sync::Mutex<()>,
     /// Allows only one permanent loss of a machine at a time, whether by a fault or by a removal.
@@ -75,6 +77,7 @@ impl Desk {
             saving: RefCell::default(),
             contents: RefCell::default(),
             versions: RefCell::default(),
+            digests: RefCell::default(),
             network: tokio::sync::Mutex::default(),
             members: tokio::sync::Mutex::default(),
             busy: Cell::new(0),

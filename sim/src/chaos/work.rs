@@ -113,6 +113,10 @@ impl Worker<'_> {
             None => (self.bytes(request), None),
         };
         let (digest, parent) = (Digest::of(&bytes), known.digest.filter(|_| patch.is_some()));
+        // The checks identify a save by its digest, and a repeated step draws the same patch again.
+        if !self.desk.digests.borrow_mut().insert(digest) {
+            return Ok(());
+        }
         if PATCHED_BYTES.contains(&bytes.len()) {
             self.desk.versions.borrow_mut().insert(digest, bytes.as_slice().into());
         }
