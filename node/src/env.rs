@@ -85,7 +85,7 @@ impl Env {
         CopyId(self.uuid())
     }
 
-    /// Runs `work` on the blocking pool and waits for its result.
+    /// Runs `work` on the blocking pool and waits for its result. Within [`Env::alone`], no time-out can end that wait.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let result = self.start_blocking(Box::new(move || Box::new(work()))).await;
         match result.map(AnyResult::downcast) {
@@ -116,6 +116,21 @@ impl Env {
             let _ = tx.send(task.await);
         }));
         rx.await.map_err(|_| io::Error::other("the task ended without a result"))
+    }
+
+    /// Runs a task on a thread of its own, which also does the task's blocking work. After [`Stream::move_here`], a
+    /// message then needs no other thread on its way to the disk and back. The task must start no other tasks, and ends
+    /// when this future is dropped.
+    pub async fn alone(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (mut running, ended) = oneshot::channel::<()>();
+        self.spawn.alone(Box::pin(seeded(self.rng.next(), async move {
+            tokio::select! {
+                biased;
+                () = running.closed() => {}
+                () = task => {}
+            }
+        })));
+        let _ = ended.await;
     }
 
     /// Runs `work` on the blocking pool with access to the segment files.
@@ -177,6 +192,10 @@ pub trait Spawn: Send + Sync {
     fn dedicated(&self, task: BoxFuture<'static, ()>) {
         self.task(task);
     }
+    /// Starts the task of [`Env::alone`]. Without a thread for it, it is an ordinary task.
+    fn alone(&self, task: BoxFuture<'static, ()>) {
+        self.task(task);
+    }
 }
 
 /// A network on which to listen and connect.
@@ -235,6 +254,9 @@ pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
     fn is_trusted(&self) -> bool {
         false
     }
+
+    /// Lets the thread of [`Env::alone`] wait for this connection itself. The connection must end with that task.
+    fn move_here(&mut self) {}
 
     /// Sends `file` from `offset` to its end as raw bytes and returns the connection. An error closes the connection.
     async fn send_payload(

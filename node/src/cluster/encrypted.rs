@@ -131,6 +131,12 @@ impl Stream for Encrypted {
         self.is_trusted
     }
 
+    fn move_here(&mut self) {
+        if let Either::Left(socket) = self.tls.get_mut().0.get_mut() {
+            socket.move_here();
+        }
+    }
+
     async fn send_payload(
         mut self: Box<Self>,
         env: &Env,

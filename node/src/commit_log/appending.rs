@@ -16,8 +16,8 @@ use crate::storage::Storage;
 const FOLD_BYTES: u64 = 16 << 20;
 
 /// The only right to append to a log. Dropping it seals the log.
-pub(super) struct Appending<'a> {
-    logs: &'a Logs,
+pub(super) struct Appending {
+    logs: Arc<Logs>,
     pub(super) log: Arc<KeptLog>,
     /// `None` during a write, and after a failed one.
     writer: Option<LogWriter>,
@@ -25,10 +25,10 @@ pub(super) struct Appending<'a> {
     fresh_bytes: u64,
 }
 
-impl<'a> Appending<'a> {
+impl Appending {
     /// Durably creates an empty log, if this node has its base.
-    pub(super) async fn create(logs: &'a Logs, KeepLog { log, segment, base }: KeepLog) -> Result<Self, Error> {
-        let Logs { env, limits, cluster, storage, .. } = logs;
+    pub(super) async fn create(logs: &Arc<Logs>, KeepLog { log, segment, base }: KeepLog) -> Result<Self, Error> {
+        let Logs { env, limits, cluster, storage, .. } = &**logs;
         if logs.lock().len() >= LOGS_MAX {
             return Err(Error::unavailable(format!("this node has reached its limit of {LOGS_MAX} commit logs")));
         }
@@ -45,12 +45,12 @@ impl<'a> Appending<'a> {
         };
         let writer = env.on_disk(create).await.map_err(|error| refused(storage, &error))?;
         let log = logs.insert(KeptLog::new(writer.files(), first, hold, false));
-        Ok(Self { logs, log, writer: Some(writer), fresh_bytes: 0 })
+        Ok(Self { logs: logs.clone(), log, writer: Some(writer), fresh_bytes: 0 })
     }
 
     /// Makes a record durable, and returns its position. Fails if the log is sealed by then.
     pub(super) async fn append(&mut self, record: Arc<LogRecord>) -> Result<u64, Error> {
-        let Logs { env, storage, .. } = self.logs;
+        let Logs { env, storage, .. } = &*self.logs;
         let writing = self.log.writing.clone().lock_owned().await;
         let mut writer = self.writer.take().filter(|_| !self.log.is_sealed()).ok_or_else(sealed)?;
         let base = self.log.state().next_base.clone();
@@ -82,7 +82,7 @@ impl<'a> Appending<'a> {
     }
 }
 
-impl Drop for Appending<'_> {
+impl Drop for Appending {
     fn drop(&mut self) {
         self.log.seal();
     }

@@ -19,15 +19,21 @@ use crate::env::Stream;
 const WRITER_SILENCE_MAX: Duration = LOG_IDLE.saturating_mul(2);
 
 /// Creates a log, and appends the writer's records until the first error.
-pub async fn serve(logs: &Logs, stream: Box<dyn Stream>, request: KeepLog, caller: &Caller) {
-    let mut connection = BufReader::with_capacity(BUFFER_BYTES, stream);
-    let Err(error) = keep(logs, &mut connection, request, caller).await;
-    // The writer may be gone.
-    let _ = logs.reply(&mut connection, Err(error)).await;
+pub async fn serve(logs: &Arc<Logs>, mut stream: Box<dyn Stream>, request: KeepLog, caller: &Arc<Caller>) {
+    let Logs { env, .. } = &**logs;
+    let (logs, caller) = (logs.clone(), caller.clone());
+    let serve = async move {
+        stream.move_here();
+        let mut connection = BufReader::with_capacity(BUFFER_BYTES, stream);
+        let Err(error) = keep(&logs, &mut connection, request, &caller).await;
+        // The writer may be gone.
+        let _ = logs.reply(&mut connection, Err(error)).await;
+    };
+    env.alone(serve).await;
 }
 
 async fn keep(
-    logs: &Logs,
+    logs: &Arc<Logs>,
     connection: &mut Connection,
     request: KeepLog,
     caller: &Caller,

@@ -39,41 +39,35 @@ const SILENCE_PER_BYTE: Duration = Duration::from_nanos(100);
 const UNFOLDED_BYTES_MAX: u64 = 64 << 20;
 
 /// Opens a log for an agent, and appends its records until the first error.
-pub async fn serve(logs: &Logs, stream: Box<dyn Stream>, caller: &Caller) {
+pub async fn serve(logs: &Arc<Logs>, stream: Box<dyn Stream>, caller: &Arc<Caller>) {
     let mut agent = BufReader::with_capacity(BUFFER_BYTES, stream);
     let Ok(request) = logs.within::<OpenLog>(logs.limits.idle, wire::receive(&mut agent)).await else { return };
     let name = &request.name;
     caller.note_request();
     let opened = Writer::open(logs, caller, &request).await;
     caller.audit("append", name.as_str(), None, opened.as_ref().err());
-    let error = match opened {
-        Ok(mut writer) => {
-            routine!(logs.cluster, name, "opened a commit log", %name, keepers = writer.keepers.len() + 1);
-            let Err(error) = writer.run(&mut agent).await;
-            routine!(logs.cluster, name, "sealed a commit log", %name, reason = %error);
-            error
-        }
-        Err(error) => error,
-    };
-    // The agent may be gone.
-    let _ = logs.reply(&mut agent, Err(error)).await;
+    match opened {
+        Ok(writer) => logs.env.alone(writer.serve(agent)).await,
+        // The agent may be gone.
+        Err(error) => drop(logs.reply(&mut agent, Err(error)).await),
+    }
 }
 
-struct Writer<'a> {
-    logs: &'a Logs,
-    caller: &'a Caller,
-    request: &'a OpenLog,
-    own: Appending<'a>,
+struct Writer {
+    logs: Arc<Logs>,
+    caller: Arc<Caller>,
+    request: OpenLog,
+    own: Appending,
     /// The other keepers.
     keepers: Vec<(NodeId, Connection)>,
     /// The time that they took to create the log.
     latency: Duration,
 }
 
-impl<'a> Writer<'a> {
+impl Writer {
     /// Creates the log on all keepers, and then records it in the replicated state.
-    async fn open(logs: &'a Logs, caller: &'a Caller, request: &'a OpenLog) -> Result<Self, Error> {
-        let Logs { env, cluster, .. } = logs;
+    async fn open(logs: &Arc<Logs>, caller: &Arc<Caller>, request: &OpenLog) -> Result<Self, Error> {
+        let Logs { env, cluster, .. } = &**logs;
         let OpenLog { name, epoch, head, others } = request;
         check_rights(caller, name)?;
         let state = cluster.read(env.clock.now() + OPEN_TIMEOUT).await?.state;
@@ -96,9 +90,9 @@ impl<'a> Writer<'a> {
         let connected = try_join_all(nodes.iter().skip(1).map(|node| connect(logs, *node, keep)));
         let (keepers, own) = join(connected, Appending::create(logs, keep)).await;
         let writer = Self {
-            logs,
-            caller,
-            request,
+            logs: logs.clone(),
+            caller: caller.clone(),
+            request: request.clone(),
             own: own?,
             keepers: keepers?,
             latency: env.clock.now().saturating_sub(begun),
@@ -113,8 +107,20 @@ impl<'a> Writer<'a> {
         Ok(writer)
     }
 
+    async fn serve(mut self, mut agent: Connection) {
+        let (logs, name) = (self.logs.clone(), &self.request.name.clone());
+        agent.get_mut().move_here();
+        self.keepers.iter_mut().for_each(|(_, connection)| connection.get_mut().move_here());
+        routine!(logs.cluster, name, "opened a commit log", %name, keepers = self.keepers.len() + 1);
+        let Err(error) = self.run(&mut agent).await;
+        drop(self);
+        routine!(logs.cluster, name, "sealed a commit log", %name, reason = %error);
+        // The agent may be gone.
+        let _ = logs.reply(&mut agent, Err(error)).await;
+    }
+
     async fn run(&mut self, agent: &mut Connection) -> Result<Infallible, Error> {
-        let logs = self.logs;
+        let logs = self.logs.clone();
         let mut head = self.request.head;
         loop {
             let next = async {
@@ -125,7 +131,7 @@ impl<'a> Writer<'a> {
                 Ok((LogRecord::receive(agent, append).await?, memory))
             };
             let (record, _memory) = logs.within(LOG_IDLE, next).await?;
-            check_rights(self.caller, &self.request.name)?;
+            check_rights(&self.caller, &self.request.name)?;
             head = self.until_room().await?;
             self.append(Arc::new(record)).await?;
         }

@@ -5,6 +5,7 @@
 
 mod net;
 mod objects;
+mod own_thread;
 mod payload;
 mod resolver;
 
@@ -81,6 +82,9 @@ impl Spawn for TokioSpawn {
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        if own_thread::is_current() {
+            return work();
+        }
         // A runtime that shuts down drops new work while some tasks still run. They would report that to their clients as
         // a failure. If the work leaks instead, they wait until they are dropped, and the clients retry.
         let work = ManuallyDrop::new(work);
@@ -89,6 +93,10 @@ impl Spawn for TokioSpawn {
 
     fn dedicated(&self, task: BoxFuture<'static, ()>) {
         self.blocking(Box::new(|| futures::executor::block_on(task)));
+    }
+
+    fn alone(&self, task: BoxFuture<'static, ()>) {
+        own_thread::start(task);
     }
 }
 

@@ -131,7 +131,7 @@ impl Entrance {
                 Service { core: core.clone(), caller: Arc::new(caller) }.converse(stream).await;
                 Ok(())
             }
-            Port::Data => port::serve_connection(&core.transfers, stream, &caller).await,
+            Port::Data => port::serve_connection(&core.transfers, stream, &Arc::new(caller)).await,
         }
     }
 

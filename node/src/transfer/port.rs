@@ -1,6 +1,7 @@
 //! The data port. Each connection carries one request at a time.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 use cairn_client_protocol::wire::commit_log::KeepLog;
 use cairn_client_protocol::wire::patches::{PatchPull, PatchPush, RangePushAfter, SmallPatchPush};
@@ -27,7 +28,7 @@ const CLIENT_REQUEST_BYTES_MAX: usize = 4 << 10;
 pub async fn serve_connection(
     transfers: &Transfers,
     mut stream: Box<dyn Stream>,
-    caller: &Caller,
+    caller: &Arc<Caller>,
 ) -> Result<(), WireError> {
     let is_member = matches!(caller.speaker, Speaker::Node(_));
     let bytes_max = if is_member { wire::BODY_BYTES_MAX } else { CLIENT_REQUEST_BYTES_MAX };

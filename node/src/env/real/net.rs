@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -154,6 +155,13 @@ pub(super) enum Socket {
 
 #[async_trait]
 impl Stream for Socket {
+    fn move_here(&mut self) {
+        // After a failure, the shared threads go on waiting for the socket.
+        if let Ok(socket) = self.duplicate() {
+            *self = socket;
+        }
+    }
+
     async fn send_payload(
         self: Box<Self>,
         env: &Env,
@@ -208,6 +216,14 @@ impl Stream for Socket {
 }
 
 impl Socket {
+    /// Returns another handle of the connection, which belongs to the current runtime.
+    fn duplicate(&self) -> io::Result<Self> {
+        Ok(match self {
+            Self::Tcp(stream) => Self::Tcp(TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?),
+            Self::Unix(stream) => Self::Unix(UnixStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?),
+        })
+    }
+
     /// Converts the socket to a blocking one with kernel time-outs.
     fn into_blocking(self, limits: PayloadLimits) -> io::Result<payload::Blocking> {
         Ok(match self {
