@@ -6,25 +6,30 @@
 # sqlite     lag and CPU time for a database under load, beside Litestream
 # ranges     CPU time, written bytes and memory of the nodes for patches of known ranges
 # directory  versions and pauses for a large directory
+# files      the agent's CPU time and memory for many files, beside the programs in CAIRN_RELEASED/0.3.0
 # delta      a save of a file with 1 % changed, beside rsync
 # takeover   a takeover with that directory
 # agents     many agents that each save every second
 # load       loads of a patched version, beside those of a plain one
 # full       full saves and loads, beside the programs in CAIRN_RELEASED/0.2.0
 # postgres   PostgreSQL through the loss of a node, its repair and a takeover
+# successor  PostgreSQL's first version after a takeover, and the return of the former owner; FLAGS are the agents'
 #
 # The variables below set sizes, and durations in seconds. TMPDIR needs 50 GiB on ext4. LOGS names a directory that
 # receives the logs. A part that fails does not end the others.
 set -euo pipefail
 : "${SQLITE_MIB:=256}" "${FILE_MIB:=1024}" "${POSTGRES_MIB:=2048}"
-: "${DIRECTORY_MIB:=5120}" "${FILES:=10000}" "${BUSY_MIB:=64}" "${AGENTS:=100}"
+: "${DIRECTORY_MIB:=5120}" "${FILES:=10000}" "${BUSY_MIB:=64}" "${AGENTS:=100}" "${MANY_FILES:=100000}"
 : "${LONG:=600}" "${SHORT:=60}" "${LEASE:=5}" "${RUNS:=5}"
 # The rate of pgbench in transactions per second. By default it has no limit.
 : "${TPS:=}"
+read -ra agent_flags <<< "${FLAGS:=}"
 
-all=(sqlite ranges directory delta takeover agents load full postgres)
-released=$(realpath -m "${CAIRN_RELEASED:-$(dirname "$0")/../../shared/released}")/0.2.0
+all=(sqlite ranges directory files delta takeover agents load full postgres successor)
+released=$(realpath -m "${CAIRN_RELEASED:-$(dirname "$0")/../../shared/released}")
 . "$(dirname "$0")/patch-bench/parts.sh"
+
+need_release() { [ -x "$released/$1/cairn" ] || { echo "$released/$1/cairn is missing: set CAIRN_RELEASED" >&2; exit 1; }; }
 
 # The parts. Each runs in a process and a directory of its own.
 
@@ -101,6 +106,33 @@ part_directory() {
     memory_row "$DIRECTORY_MIB"
 }
 
+part_files() {
+    need_release 0.3.0
+    "${python[@]}" create_files state "$MANY_FILES"
+    sync --file-system .
+    cost_of_files own > own
+    programs=$released/0.3.0 cost_of_files peer > peer
+    jq -s . own peer | row '"\(env.MANY_FILES) files, one changed: the agent'\''s CPU per save",
+        "\(.[0].cpu | r) s: \(.[0].cpu | over($in[1].cpu)) ×", "0.3.0 \(.[1].cpu | r) s", "≤ 0.3 ×"'
+    jq -s . own peer | row '"… its peak memory",
+        "\(.[0].peak | size): \(.[0].peak | over($in[1].peak)) ×", "0.3.0 \(.[1].peak | size)", "≤ 0.3 ×"'
+}
+
+# `cost_of_files AGENT` saves a growing log beside those files.
+cost_of_files() {
+    local cpu first
+    start_cluster
+    start_agent "$1" n1 app state/ --lease 30s --pause-max 10s "${agent_flags[@]}" \
+        -- sh -c 'while sleep 0.2; do echo line; done >> state/log'
+    wait_for "$1" has_cuts 2 "$1"
+    cpu=$(cpu_of_agent "$1") first=$(cuts "$1")
+    wait_for "$1" has_cuts $((first + RUNS)) "$1"
+    jq -n "{cpu: (($(cpu_of_agent "$1") - $cpu) / $RUNS), peak: ($(awk '$1 == "VmHWM:" { print $2 }' "/proc/${pids[$1]}/status") * 1024)}"
+    stop "$1"
+    stop dev
+    rm -r nodes dev.log .state.*
+}
+
 part_delta() {
     need rsync rsync
     need tc iproute2
@@ -166,7 +198,7 @@ part_load() {
 }
 
 part_full() {
-    [ -x "$released/cairn" ] || { echo "$released/cairn is missing: set CAIRN_RELEASED" >&2; exit 1; }
+    need_release 0.2.0
     compare "Full save of $FILE_MIB MiB" save
     compare "… over a version that differs in every block" delta --unshaped --changed 100
     compare "Full load of $FILE_MIB MiB" load
@@ -177,18 +209,19 @@ compare() {
     local flags=("${@:2}" --size "${FILE_MIB}MiB" --runs 1 --without-peers)
     for _ in $(seq "$RUNS"); do
         bench "${flags[@]}" | jq ".$2_ms / 1000" >> "$2.new"
-        programs=$released bench "${flags[@]}" | jq ".$2_ms / 1000" >> "$2.old"
+        programs=$released/0.2.0 bench "${flags[@]}" | jq ".$2_ms / 1000" >> "$2.old"
     done
     jq -s . "$2.new" "$2.old" | title=$1 row '.[:length / 2] as $new | .[length / 2:] as $old |
         env.title, "\($new | spread): \(($new | median) / ($old | median) | r) ×", "0.2.0 \($old | spread)", "≤ 1 ×"'
 }
 
-part_postgres() {
+start_server() {
+    start_agent "agent-$1" "$1" db "state-$1/" --standby --lease "${LEASE}s" --stop-signal INT --grace 5m \
+        "${agent_flags[@]}" -- "${postgres[@]}" -D "state-$1"
+}
+
+create_database() {
     become_postgres
-    start_server() {
-        start_agent "agent-$1" "$1" db "state-$1/" --standby --lease "${LEASE}s" --stop-signal INT --grace 5m \
-            -- "${postgres[@]}" -D "state-$1"
-    }
     "${as[@]}" initdb --no-sync --data-checksums -A trust -U postgres -D state-n1 > /dev/null
     start server "${as[@]}" "${postgres[@]}" -D state-n1
     wait_for server pg_isready -q
@@ -196,7 +229,48 @@ part_postgres() {
     pgbench --initialize --quiet --scale $(((POSTGRES_MIB + 14) / 15)) 2> pgbench-init.log
     stop server INT
     sync --file-system .
+}
 
+part_successor() {
+    local killed returned
+    create_database
+    start_cluster
+    start_server n1
+    wait_for agent-n1 pg_isready -q
+    wait_for agent-n1 has_saves 1 agent-n1
+    start_server n2
+    wait_for agent-n2 grep -q '"applied"' agent-n2.log
+    start clients run_clients
+    wait_for agent-n1 has_saves $(($(saves agent-n1) + 3)) agent-n1
+    wait_for agent-n1 is_replicated
+
+    killed=$EPOCHREALTIME
+    kill_machine n1
+    wait_for agent-n2 grep -q '"started"' agent-n2.log
+    returned=$EPOCHREALTIME
+    start_node n1
+    start_server n1
+    wait_for agent-n2 has_saves 2 agent-n2
+    "${python[@]}" saved_after_start agent-n2.log | mib=$(cairn show db | jq '.size / 1048576') row '
+        "PostgreSQL of \(env.mib | mib | size) \(env.FLAGS): first version after a takeover", "\(r) s", "", "≤ 20 s (5 s)"'
+    "${python[@]}" started_since "$killed" agent-n2.log | row '"… from the kill to its start, lease \(env.LEASE) s", "\(r) s", "", ""'
+    wait_for agent-n1 grep -q '"applied"' agent-n1.log
+    curl --fail --silent --noproxy '*' "http://$(node n1 http)/metrics" | awk '/^cairn_transfer_bytes.*received/ { print $2 }' |
+        seconds=$(jq -n "$EPOCHREALTIME - $returned") row '"… received by the former owner until it stands by",
+            "\(size) in \(env.seconds | tonumber | r) s", "", "only the changes"'
+    touch finished
+    finish clients
+    stop agent-n1
+    stop agent-n2
+    cairn load db --out loaded > /dev/null
+    diff --recursive --brief state-n2 loaded
+}
+
+saves() { grep -c '"saved"' "$1.log" || true; }
+has_saves() { (($(saves "$2") >= $1)); }
+
+part_postgres() {
+    create_database
     start_cluster
     start sampler sample_disks
     start_server n1
@@ -295,5 +369,5 @@ replace_node() {
 is_owner() { [ "$(cairn show db | jq -r .owner)" = "$1" ]; }
 is_replicated() { cairn show db | succeeds jq -e '.copies_live == 3'; }
 
-export SQLITE_MIB DIRECTORY_MIB FILES BUSY_MIB LONG LEASE
+export SQLITE_MIB DIRECTORY_MIB FILES BUSY_MIB MANY_FILES LONG LEASE FLAGS
 run_parts

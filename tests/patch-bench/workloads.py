@@ -81,6 +81,13 @@ def create_directory(path: str, mebibytes: str, files: str, busy_mebibytes: str)
         (folder / str(nth)).write_bytes(os.urandom((int(mebibytes) - int(busy_mebibytes)) * MIB // int(files)))
 
 
+def create_files(path: str, count: str) -> None:
+    for nth in range(int(count)):
+        folder = Path(path, str(nth // 100))
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / str(nth)).write_bytes(os.urandom(ROW_BYTES))
+
+
 def change(number: int, busy_bytes: int) -> tuple[int, bytes]:
     """Returns the offset and the bytes of one write to the busy file."""
     generator = random.Random(number)
@@ -192,6 +199,12 @@ def saves(start: str, end: str, *logs: str) -> None:
 def started_since(start: str, log: str) -> None:
     """Prints the seconds from a time until the agent has last started its command."""
     print(events(log, "started")[-1][0] - float(start))
+
+
+def saved_after_start(log: str) -> None:
+    """Prints the seconds from the last start of an agent's command until the next version."""
+    started = events(log, "started")[-1][0]
+    print(min(at for at, _ in events(log, "saved") if at > started) - started)
 
 
 def lags(start: str, end: str, agent_log: str, state_log: str, peer_log: str, replica_times: str) -> None:
