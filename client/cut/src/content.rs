@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
+use cairn_client_files::tree::Attributes;
 use cairn_client_files::tree::extent::{self, Extent};
 use cairn_client_files::tree::image::PAGE;
-use cairn_client_files::tree::{Attributes, Extended};
 use rangemap::RangeSet;
 
 use super::handles::Use;
@@ -31,7 +32,7 @@ pub(super) struct Content {
     pub(super) hides_changes: bool,
     pub(super) used: Use,
     pub(super) is_database: bool,
-    pub(super) attributes: Attributes,
+    pub(super) attributes: Arc<Attributes>,
     pub(super) extents: Vec<Extent>,
     pub(super) pages: Pages,
     /// The hash of `pages`.
@@ -40,7 +41,7 @@ pub(super) struct Content {
     /// The time at which no part was left out.
     pub(super) read_whole_at: Instant,
     /// The position of a database's log before the last complete read.
-    pub(super) log: Option<LogPosition>,
+    pub(super) log: Option<Box<LogPosition>>,
     /// The number of bytes that the last read has copied.
     copied: u64,
     /// The number of the last scan that found the file.
@@ -48,14 +49,14 @@ pub(super) struct Content {
 }
 
 impl Content {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(attributes: Arc<Attributes>) -> Self {
         Self {
             stamp: None,
             is_settled: false,
             hides_changes: false,
             used: Use::CLOSED,
             is_database: false,
-            attributes: Attributes { mode: 0, owner: None, extended: Extended::default() },
+            attributes,
             extents: Vec::new(),
             pages: Pages::default(),
             hash: 0,

@@ -1,14 +1,13 @@
 //! The interfaces through which a version reads a cut, whether that comes from a mirror or from a tracker.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use cairn_client_files::tree::image::Placed;
 use rangemap::RangeSet;
 use rustix::fs::Timespec;
 
-use crate::mirror::Mirror;
 use crate::stamp::Inode;
 
 /// A file's inode, and the number of earlier entries that have followed a link to it.
@@ -20,35 +19,37 @@ pub trait CutFiles {
     fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
-impl CutFiles for Mirror {
-    fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.contents.get(&file).ok_or(ErrorKind::NotFound)?.pages.read(&self.store, buffer, offset)
-    }
-}
+/// Entries of a directory. Files have no runs yet.
+pub(crate) type Entries<'a> = Box<dyn Iterator<Item = Placed<FileKey>> + 'a>;
 
 /// A directory that knows which of its entries have changed.
-pub trait ListedFiles: CutFiles {
-    /// Returns the inode at a path relative to the root.
-    fn inode_at(&self, path: &Path) -> Option<Inode>;
-
+pub trait RevisedFiles: CutFiles {
     /// Returns the differences since the last call.
     fn take_revision(&mut self) -> Revision;
 
-    /// Records that the files are durable, and have the bytes of the newest version.
-    fn set_bytes_saved(&mut self);
-
     /// Returns all entries.
-    fn entries(&self) -> Vec<Placed<FileKey>>;
+    fn entries(&self) -> Entries<'_>;
 
     /// Returns the entries of these inodes.
     fn entries_of(&self, inodes: &BTreeSet<Inode>) -> Vec<Placed<FileKey>>;
 }
 
-/// The differences between two states of a listing.
+/// Such a directory whose bytes are only in the program's files.
+pub trait ListedFiles: RevisedFiles {
+    /// Returns the inode at a path relative to the root.
+    fn inode_at(&self, path: &Path) -> Option<Inode>;
+
+    /// Records that the files are durable, and have the bytes of the newest version.
+    fn set_bytes_saved(&mut self);
+}
+
+/// The differences between two cuts of a directory.
 #[derive(Debug, Default)]
 pub struct Revision {
     /// Whether any entry may differ.
     pub(crate) is_whole: bool,
+    /// Whether any byte may differ too.
+    pub(crate) is_rewritten: bool,
     /// The paths that may be gone.
     pub(crate) paths: HashSet<Vec<u8>>,
     /// The inodes that are new, gone or changed.

@@ -1,6 +1,6 @@
 //! The files that a program has open for writing or mapped, as /proc shows them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -61,10 +61,10 @@ struct Descriptor {
 /// The open files of a program's processes at one time.
 #[derive(Debug, Default)]
 pub struct Handles {
-    written: HashMap<Inode, Descriptor>,
+    written: BTreeMap<Inode, Descriptor>,
     /// The inode numbers of shared maps, and whether each is writable. On Btrfs and overlayfs, a map shows another
     /// device than its file.
-    mapped: HashMap<u64, bool>,
+    mapped: BTreeMap<u64, bool>,
     /// Whether some process could not be examined, for example because it is not dumpable.
     is_partial: bool,
     /// The time just before the processes were examined, since 1970.
@@ -139,9 +139,9 @@ impl Handles {
     }
 
     /// Returns the use of a file by the program, if it is known to write to it.
-    pub(super) fn own_use(&self, stat: &Stat) -> Option<Use> {
-        let descriptor = self.written.get(&stamp::inode(stat));
-        let map = self.mapped.get(&stat.st_ino);
+    pub(super) fn own_use(&self, inode @ (_, number): Inode) -> Option<Use> {
+        let descriptor = self.written.get(&inode);
+        let map = self.mapped.get(&number);
         let writer = WritingProcess::Program { appends: descriptor.is_some_and(|descriptor| descriptor.appends) };
         // A read-only map of a file that is open for writing can be made writable for a moment.
         (descriptor.is_some() || map == Some(&true)).then_some(Use {
@@ -153,7 +153,7 @@ impl Handles {
 
     /// Returns the use of a file, which must be open read-only.
     pub(super) fn use_of(&self, stat: &Stat, file: &File) -> Use {
-        let used = self.own_use(stat).unwrap_or_else(|| {
+        let used = self.own_use(stamp::inode(stat)).unwrap_or_else(|| {
             let writer = match (writers::of(file), self.is_partial) {
                 (Writers::Absent, _) => WritingProcess::None,
                 (Writers::Unknown, false) => WritingProcess::Unknown,
@@ -169,7 +169,7 @@ impl Handles {
 
     /// Returns the use of a file that has not changed since it had the use `before`, without opening it.
     pub(super) fn use_after(&self, stat: &Stat, before: Use) -> Use {
-        Use { times: before.times, ..self.own_use(stat).unwrap_or(Use::CLOSED) }
+        Use { times: before.times, ..self.own_use(stamp::inode(stat)).unwrap_or(Use::CLOSED) }
     }
 
     /// Returns the inodes that the program has opened for writing, except its standard output and error.

@@ -31,7 +31,8 @@
 //!   `times`: how far a file system lets that be trusted.
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
 //!   `other_writers`: who still does so after the program has ended.
-//! - `mirror`: the scans. `content`: one file in the mirror. `pages`: its bytes. `reader`: updates them.
+//! - `mirror`: the scans. `entries`: their result, and its changes. `content`: one file in the mirror.
+//!   `pages`: its bytes. `reader`: updates them.
 //! - `tracker`: the changes below a mount, and their cuts. `cut_files`: the interfaces of both kinds of cut.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 //!   `joint_commit`: lets both roll back an unfinished commit of several SQLite databases.
@@ -39,6 +40,7 @@
 
 mod content;
 mod cut_files;
+mod entries;
 pub mod fold;
 mod handles;
 mod joint_commit;
@@ -56,7 +58,7 @@ mod times;
 mod tracker;
 mod version;
 
-pub use cut_files::{CutFiles, ListedFiles, Revision};
+pub use cut_files::{CutFiles, ListedFiles, RevisedFiles, Revision};
 pub use handles::Handles;
 pub use mirror::{Dropped, Limit, Mirror, Unconfirmed};
 pub use other_writers::{MountWriters, find_writer};

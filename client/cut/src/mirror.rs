@@ -2,18 +2,20 @@
 
 mod quiet;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_store::segment::Kind;
-use rustix::fs::{FileType, Stat, fstat, stat};
+use rustix::fs::{FileType, fstat, stat};
 
 pub use self::quiet::Unconfirmed;
 use super::content::Content;
+use super::entries::{Body, Link, MirrorEntries, MirrorEntry};
 use super::handles::{Handles, WritingProcess};
 use super::pages::Store;
 use super::reader::{Reader, Unread};
@@ -23,7 +25,7 @@ use super::survey::Survey;
 use crate::fold::LogPosition;
 use cairn_client_files::sqlite::{is_database, is_in_unjournaled_write};
 use cairn_client_files::tree::walk::open_root;
-use cairn_client_files::tree::{Accounts, Attributes, Found, shown};
+use cairn_client_files::tree::{Accounts, Attributes, Extended, Found, shown};
 use cairn_client_protocol::fault::{Fault, FileFault};
 
 /// Files whose stamps or logs show no change are read again after this time, at this average rate in bytes a second.
@@ -52,42 +54,20 @@ pub enum Dropped {
 /// A callback that returns true once a scan must stop.
 pub type Limit<'a> = dyn Fn() -> bool + 'a;
 
-/// A directory, file or link, with its path relative to [`Source::folder`].
-#[derive(Debug)]
-pub(super) struct MirrorEntry {
-    pub(super) path: Vec<u8>,
-    pub(super) stat: Stat,
-    pub(super) is_followed: bool,
-    pub(super) body: Body,
-}
-
-#[derive(Debug)]
-pub(super) enum Body {
-    Folder(Attributes),
-    Link {
-        attributes: Attributes,
-        target: Vec<u8>,
-        leads_out: bool,
-    },
-    /// A regular file. Its [`Content`] is that of its inode.
-    File,
-    /// A named pipe or a device, which holds no data and is not saved.
-    Special(FileType),
-}
-
 /// A private copy of a state.
 #[derive(Debug)]
 pub struct Mirror {
     pub(super) source: Source,
     pub(super) store: Store,
-    /// The entries that the last scan found, in its order.
-    pub(super) entries: Vec<MirrorEntry>,
-    pub(super) contents: HashMap<Inode, Content>,
-    /// The stamps and hashes of the entries when the state was last made durable.
-    pub(super) synced: HashMap<Inode, (FileStamp, u128)>,
+    pub(super) entries: MirrorEntries,
+    pub(super) contents: HashMap<Inode, Box<Content>>,
+    /// The files whose bytes have changed since the state was last made durable.
+    pub(super) unsynced: HashSet<Inode>,
     pub(super) warnings: Vec<String>,
     survey: Survey,
     accounts: Accounts,
+    /// The attributes of the last file that was read. The next one probably shares them.
+    attributes: Arc<Attributes>,
     reader: Reader,
     scans: u64,
     /// The time just before the last scan, since 1970.
@@ -106,6 +86,14 @@ struct Scan<'a> {
     is_ahead: bool,
     is_paused: bool,
     copied: u64,
+    /// The survey of the previous scan.
+    earlier: Survey,
+}
+
+impl<'a> Scan<'a> {
+    fn of_cut(handles: &'a Handles, is_paused: bool, must_stop: &'a Limit<'a>) -> Self {
+        Self { handles, must_stop, is_ahead: false, is_paused, copied: 0, earlier: Survey::default() }
+    }
 }
 
 impl Mirror {
@@ -114,12 +102,13 @@ impl Mirror {
         Ok(Self {
             source,
             store: Store::new(store)?,
-            entries: Vec::new(),
+            entries: MirrorEntries::default(),
             contents: HashMap::new(),
-            synced: HashMap::new(),
+            unsynced: HashSet::new(),
             warnings: Vec::new(),
             survey: Survey::default(),
             accounts: Accounts::default(),
+            attributes: Arc::new(Attributes { mode: 0, owner: None, extended: Extended::default() }),
             reader: Reader::new(),
             scans: 0,
             scanned_at: Duration::ZERO,
@@ -141,13 +130,13 @@ impl Mirror {
     /// Copies what has changed while the program runs, so that a pause has less to do. Also audits some files that
     /// seem unchanged. Returns the number of bytes copied.
     pub fn read_ahead(&mut self, handles: &Handles, must_stop: &Limit<'_>) -> Result<u64, Dropped> {
-        let mut scan = Scan { handles, must_stop, is_ahead: true, is_paused: false, copied: 0 };
+        let mut scan = Scan { is_ahead: true, ..Scan::of_cut(handles, false, must_stop) };
         self.scan(&mut scan).map(|()| scan.copied)
     }
 
     /// Makes the next scan compare the bytes of each file whose stamp is no proof. A last cut has no audit after it.
     pub fn distrust_stamps(&mut self) {
-        self.contents.values_mut().for_each(Content::distrust);
+        self.contents.values_mut().for_each(|content| content.distrust());
     }
 
     /// Takes a cut: scans the state, and checks that nothing has changed since `handles` were taken. `is_paused`
@@ -155,7 +144,7 @@ impl Mirror {
     pub fn cut(&mut self, handles: &Handles, is_paused: bool, must_stop: &Limit<'_>) -> Result<(), Dropped> {
         await_tick(handles.at);
         let begun = Instant::now();
-        self.scan(&mut Scan { handles, must_stop, is_ahead: false, is_paused, copied: 0 })?;
+        self.scan(&mut Scan::of_cut(handles, is_paused, must_stop))?;
         if is_paused && self.entries.len() > WALKED_TWICE_MAX && self.has_held_still(handles.at, begun) {
             return Ok(());
         }
@@ -165,8 +154,21 @@ impl Mirror {
     fn scan(&mut self, scan: &mut Scan<'_>) -> Result<(), Dropped> {
         (self.scans, self.scanned_at) = (self.scans + 1, scan.handles.at);
         self.reader.is_urgent = scan.is_paused;
-        self.entries.clear();
-        self.survey = Survey::default();
+        scan.earlier = std::mem::take(&mut self.survey);
+        self.entries.begin_scan();
+        let added = self.add_all(scan);
+        self.entries.end_scan(added.is_ok());
+        added?;
+        let scans = self.scans;
+        for (inode, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
+            self.unsynced.remove(&inode);
+            // Giving up all room cannot fail.
+            let _ = gone.arrange(&mut self.store, Vec::new());
+        }
+        Ok(())
+    }
+
+    fn add_all(&mut self, scan: &mut Scan<'_>) -> Result<(), Dropped> {
         if self.source.kind == Kind::Tree {
             let root = self.folder(open_root(&self.source.path), b"", false);
             self.entries.push(root.map_err(|error| self.failed(b"", error))?);
@@ -174,13 +176,7 @@ impl Mirror {
         self.walk(&mut |mirror, found| match mirror.add(scan, found) {
             Err(Dropped::Changed(_)) if scan.is_ahead => Ok(()),
             added => added,
-        })?;
-        let scans = self.scans;
-        for (_, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
-            // Giving up all room cannot fail.
-            let _ = gone.arrange(&mut self.store, Vec::new());
-        }
-        Ok(())
+        })
     }
 
     /// Visits each entry of the state, except the indexes of the databases in the survey.
@@ -203,16 +199,15 @@ impl Mirror {
         if self.entries.len() >= ENTRIES_MAX {
             return Err(Dropped::Unread(self.source.too_many_entries()));
         }
-        let entry =
-            |stat, body| MirrorEntry { path: found.path.to_vec(), stat, is_followed: found.is_followed(), body };
+        let entry = |body| MirrorEntry::new(found.path, &found.stat, found.is_followed(), body);
         let added = match found.kind() {
-            FileType::RegularFile => Ok(entry(self.file(scan, found)?, Body::File)),
+            FileType::RegularFile => Ok(self.file(scan, found).map(|()| entry(Body::File))?),
             FileType::Directory => self.folder(found.open(), found.path, found.is_followed()),
             FileType::Symlink => found.target().map(|target| {
                 let attributes = Attributes::of(&found.stat, &mut self.accounts);
-                entry(found.stat, Body::Link { attributes, leads_out: found.leads_out(&target), target })
+                entry(Body::Link(Box::new(Link { attributes, leads_out: found.leads_out(&target), target })))
             }),
-            kind => Ok(entry(found.stat, Body::Special(kind))),
+            kind => Ok(entry(Body::Special(kind))),
         };
         self.entries.push(added.map_err(|error| self.failed(found.path, error))?);
         Ok(())
@@ -221,21 +216,22 @@ impl Mirror {
     fn folder(&mut self, opened: io::Result<File>, path: &[u8], is_followed: bool) -> io::Result<MirrorEntry> {
         let folder = opened?;
         let stat = fstat(&folder)?;
-        let body = Body::Folder(Attributes::read(&folder, &mut self.accounts)?);
-        Ok(MirrorEntry { path: path.to_vec(), stat, is_followed, body })
+        let body = Body::Folder(Attributes::read(&folder, &mut self.accounts)?.into());
+        Ok(MirrorEntry::new(path, &stat, is_followed, body))
     }
 
-    /// Brings a regular file up to date, and returns the metadata that belongs to its content.
-    fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<Stat, Dropped> {
+    /// Brings a regular file up to date.
+    fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<(), Dropped> {
         let stamp = FileStamp::of(&found.stat);
-        let mut content = self.contents.remove(&stamp.inode).unwrap_or_else(Content::new);
+        let mut content =
+            self.contents.remove(&stamp.inode).unwrap_or_else(|| Content::new(self.attributes.clone()).into());
         let updated = self.update(scan, found, &mut content);
         content.scan = self.scans;
         if updated.is_ok() {
-            self.survey.add(&self.source, found.path, stamp, content.used, content.is_database);
+            self.survey.add(&self.source, &scan.earlier, found.path, (stamp, content.used, content.is_database));
         }
         self.contents.insert(stamp.inode, content);
-        updated.map(|()| found.stat)
+        updated
     }
 
     fn update(&mut self, scan: &mut Scan<'_>, found: &Found<'_>, content: &mut Content) -> Result<(), Dropped> {
@@ -248,7 +244,7 @@ impl Mirror {
             // The file has changed between two of its names, or two files have the same inode number.
             return Err(Dropped::Changed(self.path_of(found.path)));
         }
-        let own_use = scan.handles.own_use(&found.stat);
+        let own_use = scan.handles.own_use(stamp.inode);
         let is_current = content.is_current(stamp) && !own_use.is_some_and(|used| used.may_be_mapped);
         let is_audited = (is_current || content.log.is_some()) && scan.is_ahead && self.audits(content);
         if is_audited {
@@ -277,7 +273,7 @@ impl Mirror {
             content.used = scan.handles.use_after(&found.stat, content.used);
             // The next round of the log overwrites an old position sooner.
             if content.log.is_some() && !scan.is_ahead {
-                let now = LogPosition::read(&path, &file, None).map(|(now, _)| now);
+                let now = LogPosition::read(&path, &file, None).map(|(now, _)| Box::new(now));
                 content.log = now.filter(|_| has_stamp(&file, stamp)).or(content.log.take());
             }
             return Ok(());
@@ -287,8 +283,12 @@ impl Mirror {
         // SQLite writes synchronously, so none of its writes is under way during a pause.
         let may_be_writing = content.used.is_open() && !(scan.is_paused && content.is_database);
         content.is_settled = !content.may_hide_changes() && stamp.is_settled(scan.handles.at, may_be_writing);
-        content.attributes =
+        let attributes =
             Attributes::read(&file, &mut self.accounts).map_err(|error| self.failed(found.path, error))?;
+        if attributes != *self.attributes {
+            self.attributes = Arc::new(attributes);
+        }
+        content.attributes = self.attributes.clone();
         scan.copied += self.read(content, found, &file, scan.must_stop)?;
         if is_audited && is_current && content.hash != hash && has_stamp(&file, stamp) {
             content.hides_changes = true;
@@ -316,11 +316,15 @@ impl Mirror {
     ) -> Result<u64, Dropped> {
         let earlier = content.log.take();
         let follows_log = content.is_database && content.used.is_open() && !content.hides_changes;
-        let log = follows_log.then(|| LogPosition::read(&self.path_of(found.path), file, earlier.as_ref()));
+        let log = follows_log.then(|| LogPosition::read(&self.path_of(found.path), file, earlier.as_deref()));
         let (log, written) = log.flatten().unzip();
         let known = (FileStamp::of(&found.stat), written.flatten());
         let read = content.read(&mut self.store, file, known, &mut self.reader, must_stop);
-        content.log = log.filter(|_| read.is_ok());
+        content.log = log.filter(|_| read.is_ok()).map(Box::new);
+        self.entries.set_changed(stamp::inode(&found.stat));
+        if !matches!(read, Ok(0)) {
+            self.unsynced.insert(stamp::inode(&found.stat));
+        }
         read.map_err(|unread| match unread {
             Unread::Source(error) => self.failed(found.path, error),
             Unread::Store(error) => Dropped::Store(error),
@@ -344,7 +348,7 @@ impl Mirror {
     /// read may have changed after the scan passed it, which does no harm.
     fn has_held_still(&self, since: Duration, begun: Instant) -> bool {
         self.entries.iter().all(|entry| {
-            let (stamp, content) = (FileStamp::of(&entry.stat), self.contents.get(&stamp::inode(&entry.stat)));
+            let (stamp, content) = (entry.stamp, self.contents.get(&entry.stamp.inode));
             let was_read =
                 matches!(entry.body, Body::Folder(_)) || content.is_some_and(|content| content.read_at >= begun);
             let is_same = || stat(self.path_of(&entry.path)).is_ok_and(|now| FileStamp::of(&now) == stamp);
@@ -361,11 +365,11 @@ impl Mirror {
         self.walk(&mut |mirror, found| {
             let changed = |mirror: &Self| Dropped::Changed(mirror.path_of(found.path));
             let entry =
-                mirror.entries.get(at).filter(|entry| entry.path == found.path).ok_or_else(|| changed(mirror))?;
+                mirror.entries.get(at).filter(|entry| *entry.path == *found.path).ok_or_else(|| changed(mirror))?;
             at += 1;
-            let (was, now) = (FileStamp::of(&entry.stat), FileStamp::of(&found.stat));
+            let (was, now) = (entry.stamp, FileStamp::of(&found.stat));
             // The times of a directory also change with its excluded entries.
-            let has_times = matches!(entry.body, Body::File | Body::Link { .. });
+            let has_times = matches!(entry.body, Body::File | Body::Link(_));
             let is_recent = since < now.changed && now.changed <= stamp::now();
             if was.inode != now.inode
                 || has_times && (was != now || is_recent)
@@ -384,7 +388,7 @@ impl Mirror {
         let is_exposed = |content: &Content| {
             content.may_hide_changes() && (!is_paused || content.used.writer == WritingProcess::Other)
         };
-        if !self.contents.get(&inode).is_some_and(is_exposed) {
+        if !self.contents.get(&inode).map(Box::as_ref).is_some_and(is_exposed) {
             return Ok(false);
         }
         let file = self.open(found)?;

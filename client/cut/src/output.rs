@@ -1,23 +1,25 @@
 //! The cut in a mirror: its entries, its tar stream and its durability.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 
 use cairn_client_agent::host::Fingerprint;
-use cairn_client_files::tree::image::{self, Entry};
+use cairn_client_files::tree::image::{self, Entry, FileData, Placed};
 use cairn_client_files::tree::sync::{SYNCED_ALONE_MAX, sync_tree};
 use cairn_client_files::tree::walk::{followed, open_root};
-use cairn_client_files::tree::{TarStream, Warnings, modified, shown};
+use cairn_client_files::tree::{TarStream, Warnings, shown};
 use cairn_store::attributes::Attributes as Stored;
 use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 
-use super::content::Content;
+use super::content::{Content, pages_in};
+use super::cut_files::{CutFiles, Entries, FileKey, RevisedFiles, Revision};
+use super::entries::{Body, MirrorEntry};
 use super::joint_commit::Journals;
-use super::mirror::{Body, Limit, Mirror, MirrorEntry};
-use super::stamp::{self, FileStamp, Inode};
+use super::mirror::{Limit, Mirror};
+use super::stamp::{FileStamp, Inode};
 
 /// Bytes of a version for each entry besides its data, unless its name is long.
 const ENTRY_BYTES: u64 = 4096;
@@ -26,18 +28,19 @@ impl Mirror {
     /// Returns the fingerprint of what the last scan has found.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut hasher = self.store.hasher();
-        for entry in &self.entries {
-            let FileStamp { size, modified, .. } = FileStamp::of(&entry.stat);
+        let mut encoded = Vec::new();
+        for entry in self.entries.iter() {
+            let FileStamp { size, modified, .. } = entry.stamp;
             let content = self.content(entry).ok();
             let (attributes, target) = match &entry.body {
-                Body::Folder(attributes) => (Some(attributes), None),
-                Body::Link { attributes, target, .. } => (Some(attributes), Some(target)),
-                Body::File | Body::Special(_) => (content.map(|content| &content.attributes), None),
+                Body::Folder(attributes) => (Some(&**attributes), None),
+                Body::Link(link) => (Some(&link.attributes), Some(&link.target)),
+                Body::File | Body::Special(_) => (content.map(|content| &*content.attributes), None),
             };
             let data = content.map(|content| (size, content.hash));
             // Encoding these types into memory cannot fail.
-            hasher
-                .update(&bincode::serialize(&(&entry.path, modified, attributes, target, data)).unwrap_or_default());
+            let _ = bincode::serialize_into(&mut encoded, &(&entry.path, modified, attributes, target, data));
+            hasher.update(encoded.drain(..).as_slice());
         }
         Fingerprint(hasher.digest128())
     }
@@ -55,10 +58,11 @@ impl Mirror {
     /// Writes the cut of a directory as a tar stream. Outside a joint commit, `tree::pack` gives the same bytes.
     pub fn write_tree(&mut self, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
         let mut stream = TarStream::new(target);
-        let (listed, mut journals) = (self.list()?, Journals::default());
-        listed.iter().for_each(|(entry, inode)| journals.add(entry, *inode));
+        let mut journals = Journals::default();
+        self.check_contents()?;
+        self.list(|_| true).for_each(|(entry, inode)| journals.add(&entry, inode));
         let uncommitted = journals.uncommitted(self)?;
-        for (entry, inode) in listed {
+        for (entry, inode) in self.list(|_| true) {
             let content = self.contents.get(&inode);
             stream.add(&entry, content.map_or(&[], |content| &content.extents), |buffer, offset| {
                 check_needed(must_stop)?;
@@ -76,42 +80,62 @@ impl Mirror {
         stream.finish()
     }
 
-    /// Returns the entries of a directory as they are saved, each with its inode. Files have no runs yet.
-    pub(super) fn list(&mut self) -> io::Result<Vec<(Entry, Inode)>> {
-        let (mut listed, mut warnings) = (Vec::new(), Warnings::default());
-        let mut first_names: HashMap<Inode, &[u8]> = HashMap::new();
-        for entry @ MirrorEntry { path, stat, is_followed, body } in &self.entries {
-            let (attributes, mut saved) = match body {
-                Body::Folder(attributes) => (attributes, image::Body::Folder),
-                Body::Link { attributes, target, .. } => (attributes, image::Body::Symlink(target.clone())),
-                Body::File => {
-                    let size = FileStamp::of(stat).size;
-                    (&self.content(entry)?.attributes, image::Body::File { size, runs: Vec::new() })
-                }
-                Body::Special(kind) => {
-                    warnings.add_special(*kind, shown(path));
-                    continue;
-                }
-            };
-            // A followed link is not one of the inode's names.
-            let has_names = stat.st_nlink > 1 && !is_followed && saved != image::Body::Folder;
-            let first = if has_names { *first_names.entry(stamp::inode(stat)).or_insert(path) } else { path };
-            if first != path {
-                saved = image::Body::Link(first.to_vec());
-            } else if let Body::Link { leads_out: true, .. } = body {
-                warnings.outside.add(shown(path));
+    /// Checks that each file of a directory has its content, and collects the warnings about the other entries.
+    pub(super) fn check_contents(&mut self) -> io::Result<()> {
+        let mut warnings = Warnings::default();
+        for entry in self.entries.iter() {
+            match &entry.body {
+                Body::File => self.content(entry).map(drop)?,
+                Body::Link(link) if link.leads_out => warnings.outside.add(shown(&entry.path)),
+                Body::Special(kind) => warnings.add_special(*kind, shown(&entry.path)),
+                Body::Folder(_) | Body::Link(_) => {}
             }
-            let (path, modified, attributes) = (path.clone(), modified(stat), attributes.clone());
-            listed.push((Entry { path, modified, attributes, body: saved }, stamp::inode(stat)));
         }
         self.warnings = warnings.messages(&self.source.path);
-        Ok(listed)
+        Ok(())
+    }
+
+    /// Returns the checked entries of some inodes as they are saved, each with its inode. Files have no runs yet.
+    fn list(&self, is_wanted: impl Fn(&Inode) -> bool) -> impl Iterator<Item = (Entry, Inode)> {
+        let mut first_names: HashMap<Inode, &[u8]> = HashMap::new();
+        self.entries.iter().filter(move |entry| is_wanted(&entry.stamp.inode)).filter_map(move |entry| {
+            let MirrorEntry { path, stamp, .. } = entry;
+            let (attributes, mut body) = match &entry.body {
+                Body::Folder(attributes) => (&**attributes, image::Body::Folder),
+                Body::Link(link) => (&link.attributes, image::Body::Symlink(link.target.clone())),
+                Body::File => {
+                    (&*self.content(entry).ok()?.attributes, image::Body::File { size: stamp.size, runs: Vec::new() })
+                }
+                Body::Special(_) => return None,
+            };
+            // A followed link is not one of the inode's names.
+            if entry.has_names && !entry.is_followed {
+                let first = *first_names.entry(stamp.inode).or_insert(path);
+                if *first != **path {
+                    body = image::Body::Link(first.to_vec());
+                }
+            }
+            let attributes = attributes.clone();
+            Some((Entry { path: path.to_vec(), modified: stamp.modified_at(), attributes, body }, stamp.inode))
+        })
+    }
+
+    /// Works like [`Mirror::list`] for an image.
+    fn place(&self, is_wanted: impl Fn(&Inode) -> bool) -> impl Iterator<Item = Placed<FileKey>> {
+        let mut names: HashMap<Inode, u32> = HashMap::new();
+        self.list(is_wanted).map(move |(entry, inode)| {
+            let file = entry.file().and(self.contents.get(&inode)).map(|content| {
+                let earlier = *names.entry(inode).and_modify(|earlier| *earlier += 1).or_default();
+                FileData { key: (inode, earlier), pages: pages_in(&content.extents) }
+            });
+            (entry, file)
+        })
     }
 
     /// Returns the attributes of a single file.
     pub fn describe_file(&mut self) -> io::Result<Stored> {
         let [file, ..] = self.files();
-        let attributes = file.ok_or(ErrorKind::NotFound)?.1.attributes.clone();
+        let attributes = (*file.ok_or(ErrorKind::NotFound)?.1.attributes).clone();
         attributes.describe(&self.source.path, &mut self.warnings)
     }
 
@@ -119,22 +143,20 @@ impl Mirror {
     pub(super) fn files(&self) -> [Option<(Inode, &Content)>; 3] {
         self.source.files().map(|path| {
             let name = path.file_name()?.as_bytes();
-            let entry = self.entries.iter().find(|entry| entry.path == name)?;
-            Some((stamp::inode(&entry.stat), self.content(entry).ok()?))
+            let entry = self.entries.iter().find(|entry| *entry.path == *name)?;
+            Some((entry.stamp.inode, self.content(entry).ok()?))
         })
     }
 
     fn content(&self, entry: &MirrorEntry) -> io::Result<&Content> {
-        Ok(self.contents.get(&stamp::inode(&entry.stat)).ok_or(ErrorKind::NotFound)?)
+        Ok(self.contents.get(&entry.stamp.inode).ok_or(ErrorKind::NotFound)?)
     }
 
     /// Makes the state itself durable, as far as it has changed between the last call and this cut.
     pub fn sync_source(&mut self) -> io::Result<()> {
-        let state =
-            |entry: &MirrorEntry| (FileStamp::of(&entry.stat), self.content(entry).map_or(0, |content| content.hash));
-        let with_data = || self.entries.iter().filter(|entry| matches!(entry.body, Body::File | Body::Folder(_)));
+        let with_data = self.entries.iter().filter(|entry| matches!(entry.body, Body::File | Body::Folder(_)));
         let changed: Vec<&MirrorEntry> =
-            with_data().filter(|entry| self.synced.get(&stamp::inode(&entry.stat)) != Some(&state(entry))).collect();
+            with_data.filter(|entry| !entry.is_synced || self.unsynced.contains(&entry.stamp.inode)).collect();
         let is_tree = self.source.kind == Kind::Tree;
         let mut is_complete = changed.len() <= SYNCED_ALONE_MAX;
         for entry in &changed {
@@ -145,16 +167,14 @@ impl Mirror {
         if is_tree && !is_complete {
             sync_tree(&self.source.path, &open_root(&self.source.path)?)?;
         }
-        let changed: Vec<Inode> = changed.iter().map(|entry| stamp::inode(&entry.stat)).collect();
-        self.synced = with_data().map(|entry| (stamp::inode(&entry.stat), state(entry))).collect();
-        for inode in changed {
+        for entry in changed {
             // A store between the read and the sync has left no trace. All later ones change the stamp.
-            self.contents
-                .get_mut(&inode)
-                .into_iter()
-                .filter(|content| !content.is_database)
-                .for_each(Content::distrust);
+            if let Some(content) = self.contents.get_mut(&entry.stamp.inode).filter(|content| !content.is_database) {
+                content.distrust();
+            }
         }
+        self.entries.set_synced();
+        self.unsynced = HashSet::new();
         Ok(())
     }
 
@@ -172,6 +192,31 @@ impl Mirror {
             Ok(Err(error)) if error.kind() != ErrorKind::InvalidInput => Err(error),
             synced => Ok(synced.is_ok()),
         }
+    }
+}
+
+impl CutFiles for Mirror {
+    fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.contents.get(&file).ok_or(ErrorKind::NotFound)?.pages.read(&self.store, buffer, offset)
+    }
+}
+
+impl RevisedFiles for Mirror {
+    fn take_revision(&mut self) -> Revision {
+        let Some(revision) = self.entries.take_revision() else {
+            self.contents.values_mut().for_each(|content| drop(content.pages.take_changes()));
+            return Revision { is_whole: true, is_rewritten: true, ..Revision::default() };
+        };
+        let changes_of = |inode: &Inode| Some((*inode, self.contents.get_mut(inode)?.pages.take_changes()));
+        Revision { bytes: revision.inodes.iter().filter_map(changes_of).collect(), ..revision }
+    }
+
+    fn entries(&self) -> Entries<'_> {
+        Box::new(self.place(|_| true))
+    }
+
+    fn entries_of(&self, inodes: &BTreeSet<Inode>) -> Vec<Placed<FileKey>> {
+        self.place(|inode| inodes.contains(inode)).collect()
     }
 }
 

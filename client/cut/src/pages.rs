@@ -6,18 +6,17 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use cairn_client_files::check_room;
+use rangemap::RangeSet;
 use rustix::rand::{GetRandomFlags, getrandom};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_secret};
 
 /// The unit that is compared and copied, in bytes.
 const PAGE_BYTES: usize = 4096;
-/// The unit that is read and allocated. Its hashes and its place take 0.4 % of its size.
+/// The unit that is read and allocated. Its hashes and its place take 0.5 % of its size.
 pub(super) const CHUNK_BYTES: usize = 16 * PAGE_BYTES;
 const KEY_BYTES: usize = 192;
 
 type Hash = [u8; 16];
-/// The hash of a page that has not been copied.
-const UNKNOWN: Hash = [0; 16];
 
 /// The file with all pages, as an array of chunks.
 #[derive(Debug)]
@@ -80,7 +79,8 @@ pub(super) struct Chunk {
     /// The position in its file, and that in the store.
     index: u32,
     slot: u32,
-    hashes: [Hash; CHUNK_BYTES / PAGE_BYTES],
+    /// The hash of each page that was copied. A small file has few.
+    hashes: Box<[Hash]>,
     /// A bit for each page that was copied since [`Pages::take_changes`].
     changed: u16,
 }
@@ -97,12 +97,12 @@ impl Chunk {
 
     /// Copies the pages that differ from `bytes`, the chunk's content. Returns the number of bytes copied.
     pub(super) fn update(&mut self, store: &Store, bytes: &[u8]) -> io::Result<usize> {
-        let mut hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
-        for (hash, page) in hashes.iter_mut().zip(bytes.chunks(PAGE_BYTES)) {
-            *hash = xxh3_128_with_secret(page, &store.key).to_le_bytes();
+        let hashes: Box<[Hash]> = bytes.chunks(PAGE_BYTES).map(|page| store.hash(page).to_le_bytes()).collect();
+        if hashes == self.hashes {
+            return Ok(0);
         }
         // A failed write leaves the chunk in an unknown state.
-        let before = std::mem::replace(&mut self.hashes, [UNKNOWN; CHUNK_BYTES / PAGE_BYTES]);
+        let before = std::mem::take(&mut self.hashes);
         let differs: [bool; CHUNK_BYTES / PAGE_BYTES] =
             std::array::from_fn(|page| hashes.get(page) != before.get(page));
         self.changed |= differs.iter().rfold(0, |bits, differs| bits << 1 | u16::from(*differs));
@@ -129,8 +129,7 @@ impl Pages {
         self.0.reserve_exact(wanted.len() - kept);
         for index in wanted.iter().copied() {
             if self.0.get(..kept).unwrap_or_default().binary_search_by_key(&index, |chunk| chunk.index).is_err() {
-                let hashes = [UNKNOWN; CHUNK_BYTES / PAGE_BYTES];
-                self.0.push(Chunk { index, slot: store.allocate(), hashes, changed: 0 });
+                self.0.push(Chunk { index, slot: store.allocate(), hashes: Box::default(), changed: 0 });
             }
         }
         self.0.sort_unstable_by_key(|chunk| chunk.index);
@@ -142,7 +141,7 @@ impl Pages {
     }
 
     /// Returns the bytes of the pages that were copied since the last call.
-    pub(super) fn take_changes(&mut self) -> Vec<Range<u64>> {
+    pub(super) fn take_changes(&mut self) -> RangeSet<u64> {
         let mut changes = Vec::new();
         for chunk in self.0.iter_mut().filter(|chunk| chunk.changed != 0) {
             let changed = std::mem::take(&mut chunk.changed);
@@ -153,7 +152,7 @@ impl Pages {
                 changes.push(bytes.start..start + PAGE_BYTES as u64);
             }
         }
-        changes
+        changes.into_iter().collect()
     }
 
     /// Fills `buffer` from this offset of the file. The range must be within the file.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use rustix::fs::Stat;
+use rustix::fs::{Stat, Timespec};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Allowance for the file system's coarse clock. A file that was changed more recently can be changed again without
@@ -57,6 +57,10 @@ impl FileStamp {
             modified: (stat.st_mtime as i64, stat.st_mtime_nsec as i64),
             changed: Duration::new(seconds, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
         }
+    }
+
+    pub(super) fn modified_at(&self) -> Timespec {
+        Timespec { tv_sec: self.modified.0, tv_nsec: self.modified.1 as _ }
     }
 
     /// Returns whether the size or the modification time differs from that of an `earlier` stamp.

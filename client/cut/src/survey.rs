@@ -1,16 +1,19 @@
 //! The files of a state that are being written, and the test for a checkpoint in progress.
 
-use std::collections::{BTreeMap, HashSet};
+use std::cell::LazyCell;
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::io::{Read, Seek, SeekFrom};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_agent::machine::{self, Open};
 use cairn_client_files::sqlite::{Databases, INDEX, is_database};
 use cairn_client_files::tree::extent::{self, Extent};
+use cairn_client_files::tree::walk::walk_order;
 use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 use rustix::fs::FileType;
@@ -23,14 +26,16 @@ use super::times::Times;
 /// The regular files of a state at one time.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    files: BTreeMap<Vec<u8>, Surveyed>,
+    /// In the order of a walk. Successive surveys share the files that have not changed.
+    files: Vec<Arc<Surveyed>>,
     databases: Databases,
     /// Whether some entries could not be examined.
     is_partial: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Surveyed {
+    path: Box<[u8]>,
     stamp: FileStamp,
     used: Use,
     /// Whether the file is an SQLite database or belongs to one.
@@ -49,17 +54,17 @@ impl Survey {
         let mut survey = Self::default();
         let walked = source.walk(&mut |found| {
             let stamp = FileStamp::of(&found.stat);
-            let is_idle = |was: &&Surveyed| was.stamp == stamp && !was.used.is_open() && !was.is_sqlite;
+            let is_idle = |was: &&Arc<Surveyed>| was.stamp == stamp && !was.used.is_open() && !was.is_sqlite;
             if source.kind == Kind::Tree
-                && let Some(was) = self.files.get(found.path).filter(is_idle)
+                && let Some(was) = self.get(found.path, survey.files.len()).filter(is_idle)
             {
-                survey.add(source, found.path, stamp, handles.use_after(&found.stat, was.used), false);
+                survey.add(source, self, found.path, (stamp, handles.use_after(&found.stat, was.used), false));
             } else if found.kind() == FileType::RegularFile && !survey.is_index(found.path) {
                 match found.open() {
                     Ok(file) => {
                         let is_database = is_database(&source.folder().join(found.relative()), &file);
                         let used = handles.use_of(&found.stat, &file);
-                        survey.add(source, found.path, stamp, used, is_database);
+                        survey.add(source, self, found.path, (stamp, used, is_database));
                     }
                     Err(_) => survey.is_partial = true,
                 }
@@ -70,15 +75,38 @@ impl Survey {
         survey
     }
 
-    /// Adds a file. A database must precede its side files.
-    pub(super) fn add(&mut self, source: &Source, path: &[u8], stamp: FileStamp, used: Use, is_database: bool) {
+    /// Adds or replaces a file. A database must precede its side files.
+    pub(super) fn add(
+        &mut self,
+        source: &Source,
+        earlier: &Self,
+        path: &[u8],
+        (stamp, used, is_database): (FileStamp, Use, bool),
+    ) {
         if is_database {
             self.databases.insert(path);
         }
         let is_sqlite = is_database || self.databases.own(path);
-        if is_sqlite || source.kind == Kind::Tree || source.path.file_name() == Some(OsStr::from_bytes(path)) {
-            self.files.insert(path.to_vec(), Surveyed { stamp, used, is_sqlite });
+        if !is_sqlite && source.kind == Kind::File && source.path.file_name() != Some(OsStr::from_bytes(path)) {
+            return;
         }
+        let file = match earlier.get(path, self.files.len()) {
+            Some(was) if (was.stamp, was.used, was.is_sqlite) == (stamp, used, is_sqlite) => Arc::clone(was),
+            _ => Arc::new(Surveyed { path: path.into(), stamp, used, is_sqlite }),
+        };
+        if self.files.last().is_none_or(|last| walk_order(&last.path, path).is_lt()) {
+            return self.files.push(file);
+        }
+        self.files.splice(self.search(path).map_or_else(|at| at..at, |at| at..at + 1), [file]);
+    }
+
+    /// Returns the file at `path`. That needs no search if it has the position `guess`.
+    fn get(&self, path: &[u8], guess: usize) -> Option<&Arc<Surveyed>> {
+        self.files.get(guess).filter(|file| *file.path == *path).or_else(|| self.files.get(self.search(path).ok()?))
+    }
+
+    fn search(&self, path: &[u8]) -> Result<usize, usize> {
+        self.files.binary_search_by(|file| walk_order(&file.path, path))
     }
 
     /// Returns whether `path` is the shared-memory index of a database, which holds no data of its own.
@@ -88,13 +116,13 @@ impl Survey {
 
     /// Returns the same files, as if all of them were closed.
     pub fn closed(mut self) -> Self {
-        self.files.values_mut().for_each(|file| file.used = Use::CLOSED);
+        self.files.iter_mut().for_each(|file| Arc::make_mut(file).used = Use::CLOSED);
         self
     }
 
     /// Returns whether a file other than a database is open for writing.
     pub fn writer(&self) -> machine::Writer {
-        let has = |wanted: fn(WritingProcess) -> bool| self.ordinary().any(|(_, file)| wanted(file.used.writer));
+        let has = |wanted: fn(WritingProcess) -> bool| self.ordinary().any(|file| wanted(file.used.writer));
         if has(|writer| matches!(writer, WritingProcess::Program { .. } | WritingProcess::Other)) {
             machine::Writer::Open
         } else if self.is_partial || has(|writer| writer != WritingProcess::None) {
@@ -107,8 +135,8 @@ impl Survey {
     /// Returns whether the program's own processes have a file open for writing, other than a log.
     pub fn is_written_by(&self, handles: &Handles) -> bool {
         let written = handles.data_files();
-        let is_data = |file: &&Surveyed| file.used.writer == WritingProcess::Program { appends: false };
-        self.files.values().filter(is_data).any(|file| written.contains(&file.stamp.inode))
+        let is_data = |file: &&Arc<Surveyed>| file.used.writer == WritingProcess::Program { appends: false };
+        self.files.iter().filter(is_data).any(|file| written.contains(&file.stamp.inode))
     }
 
     /// Returns whether some entries could not be examined.
@@ -118,7 +146,7 @@ impl Survey {
 
     /// Returns whether there is an SQLite database.
     pub fn has_database(&self) -> bool {
-        self.files.values().any(|file| file.is_sqlite)
+        self.files.iter().any(|file| file.is_sqlite)
     }
 
     /// Returns whether there are SQLite databases and no other files.
@@ -128,14 +156,14 @@ impl Survey {
 
     /// Returns whether a file may change without a change of its times.
     pub fn may_hide_changes(&self) -> bool {
-        self.mapped().next().is_some() || self.files.values().any(|file| file.used.times == Times::Unreliable)
+        self.mapped().next().is_some() || self.files.iter().any(|file| file.used.times == Times::Unreliable)
     }
 
     /// Returns whether every change after the time `at` gives a file other times. The last sync of the state has followed
     /// the time `synced_at`. Both count from 1970.
     pub fn is_settled(&self, at: Duration, synced_at: Duration) -> bool {
         let since = |file: &Surveyed| if file.used.times == Times::Exact || file.is_sqlite { at } else { synced_at };
-        !self.may_hide_changes() && self.files.values().all(|file| file.stamp.is_settled(since(file), false))
+        !self.may_hide_changes() && self.files.iter().all(|file| file.stamp.is_settled(since(file), false))
     }
 
     /// Reads the files that may change without a change of their times, and returns their paths and hashes.
@@ -145,10 +173,10 @@ impl Survey {
 
     /// Works like [`Survey::hash_mapped`] for the files that are open for writing.
     pub(super) fn hash_open(&self, source: &Source) -> Vec<(PathBuf, Option<blake3::Hash>)> {
-        Self::hash(source, self.ordinary().filter(|(_, file)| file.used.is_open()).map(|(path, _)| path))
+        Self::hash(source, self.ordinary().filter(|file| file.used.is_open()).map(|file| &*file.path))
     }
 
-    fn hash<'a>(source: &Source, paths: impl Iterator<Item = &'a Vec<u8>>) -> Vec<(PathBuf, Option<blake3::Hash>)> {
+    fn hash<'a>(source: &Source, paths: impl Iterator<Item = &'a [u8]>) -> Vec<(PathBuf, Option<blake3::Hash>)> {
         let hash = |path: &Path| {
             let file = open_regular(&path.canonicalize().ok()?).ok()?;
             let size = file.metadata().ok()?.len();
@@ -164,18 +192,18 @@ impl Survey {
         paths.map(|path| (path.clone(), hash(&path))).collect()
     }
 
-    fn mapped(&self) -> impl Iterator<Item = &Vec<u8>> {
+    fn mapped(&self) -> impl Iterator<Item = &[u8]> {
         // SQLite does not write through maps.
         self.ordinary()
-            .filter(|(_, file)| file.used.may_be_mapped || file.used.times.hide_changes(false))
-            .map(|(path, _)| path)
+            .filter(|file| file.used.may_be_mapped || file.used.times.hide_changes(false))
+            .map(|file| &*file.path)
     }
 
     /// Returns the relative path of a file other than a database that was changed, added or removed since `before`.
     pub fn changed_since(&self, before: &Self) -> Option<PathBuf> {
         let differs = |one: &Self, other: &Self| {
-            let is_same = |path: &[u8], stamp| other.files.get(path).is_some_and(|file| file.stamp == stamp);
-            let path = one.ordinary().find(|(path, file)| !is_same(path, file.stamp))?.0;
+            let is_same = |file: &Surveyed| other.get(&file.path, 0).is_some_and(|other| other.stamp == file.stamp);
+            let path = &one.ordinary().find(|file| !is_same(file))?.path;
             Some(Path::new(OsStr::from_bytes(path)).to_owned())
         };
         differs(self, before).or_else(|| differs(before, self))
@@ -186,37 +214,36 @@ impl Survey {
     /// A checkpoint is being written if an open file was closed and longer in that version, or if all open files are
     /// new and that version had only closed ones. Neither a database nor a new log is a checkpoint.
     pub fn open(&self, newest: &Self) -> Open {
-        let open = || self.files.iter().filter(|(_, file)| file.used.is_open());
+        let open = || self.files.iter().filter(|file| file.used.is_open());
         if open().next().is_none() {
             return Open::Nothing;
         }
-        let inodes: HashSet<Inode> = self.files.values().map(|file| file.stamp.inode).collect();
+        let inodes = LazyCell::new(|| self.files.iter().map(|file| file.stamp.inode).collect::<HashSet<Inode>>());
         // If the earlier file now has another name, it was rotated and not overwritten.
-        let earlier = |path: &[u8], file: &Surveyed| {
+        let earlier = |file: &Surveyed| {
             newest
-                .files
-                .get(path)
+                .get(&file.path, 0)
                 .filter(|was| was.stamp.inode == file.stamp.inode || !inodes.contains(&was.stamp.inode))
         };
-        let is_rewritten = open().any(|(path, file)| {
-            let is_shorter = |was: &Surveyed| !was.used.is_open() && was.stamp.size > file.stamp.size;
-            file.may_be_checkpoint() && earlier(path, file).is_some_and(is_shorter)
+        let is_rewritten = open().any(|file| {
+            let is_shorter = |was: &Arc<Surveyed>| !was.used.is_open() && was.stamp.size > file.stamp.size;
+            file.may_be_checkpoint() && earlier(file).is_some_and(is_shorter)
         });
-        let was_closed = !newest.files.is_empty() && newest.files.values().all(|file| !file.used.is_open());
-        let are_new = open().all(|(path, file)| {
+        let was_closed = !newest.files.is_empty() && newest.files.iter().all(|file| !file.used.is_open());
+        let are_new = open().all(|file| {
             let is_log = file.used.writer == WritingProcess::Program { appends: true };
-            file.may_be_checkpoint() && !is_log && !newest.files.contains_key(path)
+            file.may_be_checkpoint() && !is_log && newest.search(&file.path).is_err()
         });
         if is_rewritten || was_closed && are_new { Open::Checkpoint } else { Open::Files }
     }
 
     /// Returns the relative path, the stamp and the writer of each file.
     pub(super) fn files(&self) -> impl Iterator<Item = (&[u8], FileStamp, WritingProcess)> {
-        self.files.iter().map(|(path, file)| (path.as_slice(), file.stamp, file.used.writer))
+        self.files.iter().map(|file| (&*file.path, file.stamp, file.used.writer))
     }
 
-    fn ordinary(&self) -> impl Iterator<Item = (&Vec<u8>, &Surveyed)> {
-        self.files.iter().filter(|(_, file)| !file.is_sqlite)
+    fn ordinary(&self) -> impl Iterator<Item = &Arc<Surveyed>> {
+        self.files.iter().filter(|file| !file.is_sqlite)
     }
 }
 
@@ -241,7 +268,7 @@ mod tests {
             let writer =
                 parts.get(3).map_or(WritingProcess::None, |mode| WritingProcess::Program { appends: *mode == "a" });
             let used = Use { writer, ..Use::CLOSED };
-            survey.add(&source, parts[0].as_bytes(), stamp, used, parts[0].ends_with(".db"));
+            survey.add(&source, &Survey::default(), parts[0].as_bytes(), (stamp, used, parts[0].ends_with(".db")));
         }
         survey
     }

@@ -208,6 +208,11 @@ proptest! {
                     world.cut().unwrap();
                     world.versions.advance(&mut world.mirror).unwrap();
                 }
+                if at == 2 {
+                    // This scan is abandoned.
+                    let calls = Cell::new(0);
+                    let _ = world.mirror.read_ahead(&Handles::of(&[]), &|| calls.replace(calls.get() + 1) > one.1);
+                }
                 change(&world, *one);
             }
             let patch = world.save();
@@ -231,6 +236,37 @@ fn patch_of_an_image_has_only_the_changed_pages() {
     // Two pages of the file that has grown, and one of the index for each record.
     assert!(world.save().data_bytes() <= 7 * 4096);
     assert_eq!(world.save().edits(), []);
+}
+
+#[test]
+fn version_takes_only_the_entries_that_have_changed() {
+    let mut world = World::new(Kind::Tree);
+    ["a", "b", "c"].iter().for_each(|name| fs::write(world.at(name), "old").unwrap());
+    world.read_settled();
+    world.save();
+    fs::write(world.at("b"), "longer").unwrap();
+    world.cut().unwrap();
+    let Revision { is_whole, paths, .. } = world.mirror.take_revision();
+    assert_eq!((is_whole, Vec::from_iter(paths)), (false, vec![b"b".to_vec()]));
+}
+
+#[test]
+fn versions_follow_a_new_mirror_and_each_link_to_a_file() {
+    let mut world = World::new(Kind::Tree);
+    let target = world.dir.path().join("target");
+    let mut source = world.mirror.source().clone();
+    source.selection.dereference = true;
+    for (byte, name) in [(1, "b"), (2, "c"), (3, "a"), (4, "a"), (5, "b"), (6, "b")] {
+        if byte % 5 == 1 {
+            world.mirror = Mirror::new(source.clone(), tempfile::tempfile().unwrap()).unwrap();
+        }
+        fs::write(&target, [byte; 5000]).unwrap();
+        symlink(&target, world.at(name)).or_else(|_| fs::remove_file(world.at(name))).unwrap();
+        world.save();
+        let mut tar = Vec::new();
+        image::write_tar(&Memory(world.saved.clone()), &mut tar).unwrap();
+        assert!(tar == world.tree(), "{byte}");
+    }
 }
 
 #[test]

@@ -96,11 +96,12 @@ impl Versions {
 
     /// Makes the cut in `mirror` the next version. After an error, later versions must not be saved as patches.
     pub fn advance(&mut self, mirror: &mut Mirror) -> io::Result<()> {
-        let changes = mirror.contents.iter_mut().map(|(inode, content)| (Some(*inode), content.pages.take_changes()));
-        let changes: SourceChanges = changes.map(|(file, bytes)| (file, bytes.into_iter().collect())).collect();
         if mirror.source.kind == Kind::Tree {
-            return self.lay_out(image::entries_of(mirror)?, changes, mirror);
+            mirror.check_contents()?;
+            return self.follow(mirror);
         }
+        let changes = mirror.contents.iter_mut().map(|(inode, content)| (Some(*inode), content.pages.take_changes()));
+        let changes: SourceChanges = changes.collect();
         let (size, origins) = map_file(mirror)?;
         let mut changed = compare(&self.origins, &origins, &changes);
         (self.size, self.origins) = (size, origins);

@@ -2,7 +2,7 @@
 
 mod selected;
 
-use std::fs::{self, Metadata, OpenOptions};
+use std::fs::{self, DirEntry, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::ops::ControlFlow;
 use std::os::fd::OwnedFd;
@@ -330,10 +330,12 @@ fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
     if there.is_dir() && !selection.is_default() {
         return selected::print(root, selection, file);
     }
-    let (mut pending, mut count, mut newest) = (sidecars(root), 0_usize, Duration::ZERO);
-    pending.push(root.to_owned());
-    while let Some(path) = pending.pop() {
-        let there = match fs::symlink_metadata(&path) {
+    let (mut count, mut newest) = (0_usize, Duration::ZERO);
+    let mut pending: Vec<(PathBuf, Option<DirEntry>)> =
+        sidecars(root).into_iter().chain([root.to_owned()]).map(|path| (path, None)).collect();
+    while let Some((path, entry)) = pending.pop() {
+        // An entry spares the kernel the look-up of its directory.
+        let there = match entry.map_or_else(|| fs::symlink_metadata(&path), |entry| entry.metadata()) {
             // The entry was deleted during the scan, which changes the fingerprint.
             Err(error) if error.kind() == ErrorKind::NotFound && path != root => continue,
             there => there?,
@@ -346,10 +348,10 @@ fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
             return Err(io::Error::other(format!("more than {ENTRIES_MAX} entries: changes cannot be detected")));
         }
         if there.is_dir() {
-            let mut inside: Vec<PathBuf> =
-                fs::read_dir(&path)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
-            inside.retain(|path| !is_index(path));
-            inside.sort_unstable_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
+            let inside = fs::read_dir(&path)?.map(|entry| entry.map(|entry| (entry.path(), Some(entry))));
+            let mut inside = inside.collect::<io::Result<Vec<_>>>()?;
+            inside.retain(|(path, _)| !is_index(path));
+            inside.sort_unstable_by(|(one, _), (other, _)| one.as_os_str().cmp(other.as_os_str()));
             pending.append(&mut inside);
         }
     }

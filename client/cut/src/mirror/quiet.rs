@@ -33,15 +33,14 @@ impl Mirror {
     /// Returns whether [`Mirror::cut_open_files`] is safe, and worth trying. If it fails, the cut needs a second pause.
     pub fn is_quiet(&self) -> bool {
         let is_quiet = |entry: &MirrorEntry| {
-            let stamp = FileStamp::of(&entry.stat);
+            let stamp = entry.stamp;
             match self.contents.get(&stamp.inode).map(|content| content.used.writer) {
                 Some(WritingProcess::Other) => false,
                 Some(WritingProcess::Program { .. }) => true,
                 _ => stamp.changed.saturating_add(QUIET_AFTER) < self.scanned_at,
             }
         };
-        let is_plain =
-            |entry: &MirrorEntry| !entry.is_followed && FileStamp::of(&entry.stat).changed.subsec_nanos() > 0;
+        let is_plain = |entry: &MirrorEntry| !entry.is_followed && entry.stamp.changed.subsec_nanos() > 0;
         self.entries.len() > WALKED_TWICE_MAX
             && self.entries.iter().all(|entry| is_quiet(entry) && is_plain(entry))
             && self.has_exact_times()
@@ -52,7 +51,7 @@ impl Mirror {
         let mut devices = HashSet::new();
         let folders = self.entries.iter().filter(|entry| matches!(entry.body, Body::Folder(_)));
         folders
-            .filter(|folder| devices.insert(folder.stat.st_dev))
+            .filter(|folder| devices.insert(folder.stamp.inode.0))
             .all(|folder| FsType::at(&self.path_of(&folder.path)).is_ok_and(FsType::has_local_times))
     }
 
@@ -64,7 +63,7 @@ impl Mirror {
         let positions: BTreeSet<usize> = positions.map(|(at, _)| at).collect();
         self.scans += 1;
         self.reader.is_urgent = true;
-        let mut scan = Scan { handles, must_stop, is_ahead: false, is_paused: true, copied: 0 };
+        let mut scan = Scan::of_cut(handles, true, must_stop);
         positions.iter().try_for_each(|at| self.reread(&mut scan, *at))?;
         match self.has_held_still(handles.at, begun) {
             true => Ok(Unconfirmed(positions)),
@@ -77,9 +76,9 @@ impl Mirror {
         let mut at = 0;
         let mut expect = |mirror: &Self, path: &[u8], now: &Stat| {
             let is_same = mirror.entries.get(at).is_some_and(|entry| {
-                let was = FileStamp::of(&entry.stat);
+                let was = entry.stamp;
                 let is_unchanged = was == FileStamp::of(now) && was.is_settled(mirror.scanned_at, false);
-                entry.path == path && (is_unchanged || reread.contains(&at))
+                *entry.path == *path && (is_unchanged || reread.contains(&at))
             });
             at += 1;
             if is_same { Ok(()) } else { Err(Dropped::Changed(mirror.path_of(path))) }
@@ -95,27 +94,26 @@ impl Mirror {
 
     /// Returns whether an entry is a file whose content or use may differ although its stamp does not.
     fn is_in_doubt(&self, entry: &MirrorEntry, handles: &Handles) -> bool {
-        let stamp = FileStamp::of(&entry.stat);
+        let stamp = entry.stamp;
         let content = self.contents.get(&stamp.inode);
         let is_idle =
             content.is_some_and(|known| known.is_current(stamp) && !known.used.is_open() && !known.is_database);
-        matches!(entry.body, Body::File) && (!is_idle || handles.own_use(&entry.stat).is_some())
+        matches!(entry.body, Body::File) && (!is_idle || handles.own_use(stamp.inode).is_some())
     }
 
     /// Brings the file at a position up to date, unless it has vanished or was replaced.
     fn reread(&mut self, scan: &mut Scan<'_>, at: usize) -> Result<(), Dropped> {
         let Some(entry) = self.entries.get(at) else { return Ok(()) };
-        let (root, path, inode) = (self.source.path.clone(), entry.path.clone(), stamp::inode(&entry.stat));
+        let (root, path, inode) = (self.source.path.clone(), entry.path.clone(), entry.stamp.inode);
         let mut read = Err(Dropped::Changed(self.path_of(&path)));
         let walked = walk_names(&root, [OsStr::from_bytes(&path)].into_iter(), &mut |found| {
             if stamp::inode(&found.stat) == inode {
-                read = self.file(scan, found);
+                read = self.file(scan, found).map(|()| found.stat);
             }
             ControlFlow::Break(())
         });
         walked.map_err(|unread| Dropped::Unread(unread.into_fault(&root)))?;
-        let stat = read?;
-        self.entries.get_mut(at).into_iter().for_each(|entry| entry.stat = stat);
+        self.entries.set_stat(at, &read?);
         Ok(())
     }
 }

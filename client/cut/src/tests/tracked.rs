@@ -5,7 +5,6 @@ use std::os::unix::fs::MetadataExt;
 
 use super::*;
 use crate::Change as Recorded;
-use crate::cut_files::ListedFiles;
 
 struct Tracked {
     world: World,

@@ -27,7 +27,7 @@ use rustix::fs::{FileType, fstat};
 
 use super::changes::{Changes, WHOLE};
 use super::trace::Trace;
-use crate::cut_files::{CutFiles, FileKey, ListedFiles, Revision};
+use crate::cut_files::{CutFiles, Entries, FileKey, ListedFiles, RevisedFiles, Revision};
 use crate::source::{ENTRIES_MAX, Source};
 use crate::stamp::{self, FileStamp, Inode, await_tick};
 use bypass::Outside;
@@ -330,18 +330,20 @@ impl ListedFiles for Listing {
         self.paths.get(path).copied()
     }
 
-    fn take_revision(&mut self) -> Revision {
-        std::mem::take(&mut self.revision)
-    }
-
     fn set_bytes_saved(&mut self) {
         self.revision.bytes.clear();
         self.unsynced.clear();
         self.unchecked = HashSet::new();
     }
+}
 
-    fn entries(&self) -> Vec<Placed<FileKey>> {
-        self.paths.iter().filter_map(|(path, inode)| Some(self.nodes.get(inode)?.entry(path))).collect()
+impl RevisedFiles for Listing {
+    fn take_revision(&mut self) -> Revision {
+        std::mem::take(&mut self.revision)
+    }
+
+    fn entries(&self) -> Entries<'_> {
+        Box::new(self.paths.iter().filter_map(|(path, inode)| Some(self.nodes.get(inode)?.entry(path))))
     }
 
     fn entries_of(&self, inodes: &BTreeSet<Inode>) -> Vec<Placed<FileKey>> {

@@ -12,10 +12,12 @@
 //! An image starts with a zero byte, and a tar stream never does. Both are versions of the kind `tree`.
 //!
 //! - `index`: the format and its validation. `layout`: places records and files, for the writer of an image.
+//!   `placement`: the pages of one file.
 //! - `update`: turns a directory from one image into another. Unpacking is the update of an empty directory.
 
 mod index;
 mod layout;
+mod placement;
 #[cfg(test)]
 mod tests;
 mod update;

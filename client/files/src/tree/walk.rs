@@ -1,6 +1,7 @@
 //! Walks a directory tree through directory descriptors instead of paths, so that a symbolic link is followed only if
 //! the selection asks for it.
 
+use std::cmp::Ordering;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io;
@@ -288,6 +289,16 @@ pub fn open_root(root: &Path) -> io::Result<File> {
 /// Returns the path under which [`open_root`] opens a directory that the user has named, even through a link.
 pub fn followed(root: &Path) -> PathBuf {
     if root.is_symlink() { root.join("") } else { root.into() }
+}
+
+/// Compares two relative paths in the order of a walk.
+pub fn walk_order(one: &[u8], other: &[u8]) -> Ordering {
+    // A directory's entries precede its longer siblings.
+    let rank = |byte: &u8| Some(*byte).filter(|byte| *byte != b'/');
+    match one.iter().zip(other).find(|(one, other)| one != other) {
+        Some((one, other)) => rank(one).cmp(&rank(other)),
+        None => one.len().cmp(&other.len()),
+    }
 }
 
 /// Returns the sorted names in a directory.

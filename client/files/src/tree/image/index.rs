@@ -17,7 +17,7 @@ use crate::tree::attributes::Attributes;
 use crate::tree::entry::{bad, clean, shown};
 use crate::tree::header::modified;
 use crate::tree::unpack::split;
-use crate::tree::walk::walk;
+use crate::tree::walk::{walk, walk_order};
 use crate::tree::{DEPTH_MAX, FILE_BYTES_MAX, PATH_BYTES_MAX};
 
 pub(super) const MAGIC: &[u8; 16] = b"\0cairn image 1\n\0";
@@ -183,7 +183,7 @@ impl Index {
     /// Validates the whole index of an image of `size` bytes.
     pub fn parse(bytes: Vec<u8>, size: u64) -> io::Result<Self> {
         let mut records = records(&bytes)?;
-        records.sort_by(|(one, _), (other, _)| names(&one.path).cmp(names(&other.path)));
+        records.sort_by(|(one, _), (other, _)| walk_order(&one.path, &other.path));
         let (entries, cells) = records.into_iter().unzip();
         let mut index = Self { bytes, entries, cells, places: Vec::new() };
         if index.entries.first().is_none_or(|root| !root.path.is_empty() || root.body != Body::Folder) {
@@ -269,7 +269,7 @@ impl Index {
 
     /// Returns the number of the entry with this path.
     pub(super) fn find(&self, path: &[u8]) -> Option<usize> {
-        self.entries.binary_search_by(|entry| names(&entry.path).cmp(names(path))).ok()
+        self.entries.binary_search_by(|entry| walk_order(&entry.path, path)).ok()
     }
 
     /// Returns the parts of `bytes` that hold the data of files.
@@ -299,7 +299,7 @@ fn records(index: &[u8]) -> io::Result<Vec<(Entry, Range<u64>)>> {
     Ok(records)
 }
 
-/// Returns the components of a path, by which a walk orders it.
+/// Returns the components of a path.
 fn names(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     path.split(|byte| *byte == b'/')
 }

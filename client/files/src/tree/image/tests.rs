@@ -60,8 +60,8 @@ fn sparse_file_may_be_longer_than_a_version() {
 fn lay_out(layout: &mut Layout<u32>, files: impl Iterator<Item = (u32, u64)>) -> Index {
     let data = |key, pages| Some(FileData { key, pages: RangeSet::from_iter(std::iter::once(0..pages)) });
     let files = files.map(|(key, pages)| (file(&format!("{key:05}"), pages, &[]), data(key, pages)));
-    let mut entries: Vec<_> = [(entry("", Body::Folder), None)].into_iter().chain(files).collect();
-    layout.update(&mut entries).unwrap();
+    let entries: Vec<_> = [(entry("", Body::Folder), None)].into_iter().chain(files).collect();
+    layout.update(&|| entries.iter().cloned()).unwrap();
     Index::parse(layout.index().to_vec(), u64::MAX).unwrap()
 }
 
