@@ -4,9 +4,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io;
 use std::path::Path;
 
-use cairn_client_files::tree::image::Placed;
+use cairn_client_files::tree::image::{Entry, Placed};
 use rangemap::RangeSet;
-use rustix::fs::Timespec;
 
 use crate::stamp::Inode;
 
@@ -54,7 +53,17 @@ pub struct Revision {
     pub(crate) paths: HashSet<Vec<u8>>,
     /// The inodes that are new, gone or changed.
     pub(crate) inodes: BTreeSet<Inode>,
-    /// The files of which only existing data and the time have changed, unless they are also in `inodes`.
-    pub(crate) overwritten: HashMap<Inode, (Vec<u8>, Timespec)>,
+    /// The files that were only written, unless they are also in `inodes`.
+    pub(crate) written: HashMap<Inode, Written>,
     pub(crate) bytes: HashMap<Inode, RangeSet<u64>>,
+}
+
+/// A file with one name, in which pages were overwritten or added.
+#[derive(Debug)]
+pub(crate) struct Written {
+    /// Its new entry, without runs.
+    pub(crate) entry: Entry,
+    pub(crate) pages: RangeSet<u64>,
+    /// Whether it has become longer, or has new pages.
+    pub(crate) has_grown: bool,
 }

@@ -60,7 +60,7 @@ impl FileStamp {
     }
 
     pub(super) fn modified_at(&self) -> Timespec {
-        Timespec { tv_sec: self.modified.0, tv_nsec: self.modified.1 as _ }
+        Timespec { tv_sec: self.modified.0, tv_nsec: self.modified.1 }
     }
 
     /// Returns whether the size or the modification time differs from that of an `earlier` stamp.

@@ -76,7 +76,7 @@ const PATH_BYTES_MAX: u64 = 1 << 16;
 /// Maximum size of an entry's pax records, in bytes.
 const PAX_BYTES_MAX: u64 = 1 << 12;
 /// Maximum number of extents recorded for a sparse file.
-const EXTENTS_MAX: usize = 1 << 16;
+pub const EXTENTS_MAX: usize = 1 << 16;
 /// Maximum length of a file, in bytes, as on Linux. Its holes do not count towards the size of a version.
 const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 /// Size of a tar block, in bytes.

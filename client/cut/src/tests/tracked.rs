@@ -42,8 +42,10 @@ impl Tracked {
         let before = inode(&one);
         // Instead of writing to a link, `change` sets an attribute of its target.
         let way = if matches!(way, 0..=4 | 11) && one.is_symlink() { 13 } else { way };
+        before.into_iter().filter(|_| matches!(way, 4 | 11)).for_each(|file| record(Recorded::Attributes(file)));
         match (way, before) {
-            (0..=3 | 11, Some(file)) => record(Recorded::Bytes(file, offset..offset + length as u64 + 1)),
+            (0..=3, Some(file)) => record(Recorded::Bytes(file, offset..offset + length as u64)),
+            (11, Some(file)) => record(Recorded::Bytes(file, offset..offset + length as u64 + 1)),
             (4, Some(file)) => record(Recorded::Bytes(file, offset..u64::MAX)),
             (5, _) => [&one, &other].into_iter().for_each(|path| self.record_name(path)),
             (7, Some(file)) => {
@@ -120,6 +122,28 @@ proptest! {
         }
         tracked.save(&[]);
     }
+
+    #[test]
+    fn patches_follow_appends_and_writes_into_holes(rounds in rounds()) {
+        let mut tracked = Tracked::new(World::new(Kind::Tree));
+        for changes in rounds {
+            for (way, one, other, offset, length) in changes {
+                tracked.change((0, one % 2, 0, offset, length / 16));
+                if way < 4 {
+                    drop(tracked.tracker.freeze(&mut tracked.listing).unwrap());
+                }
+                if other == 0 {
+                    tracked.save(&[]);
+                }
+            }
+            tracked.save(&[]);
+        }
+    }
+}
+
+/// Returns the bytes of a patch without its short edits of whole cells, which belong to the index.
+fn data_of_files(patch: &Patch) -> u64 {
+    patch.data().map(|bytes| bytes.end - bytes.start).filter(|length| *length > 512 || length % 64 != 0).sum()
 }
 
 fn with_a_saved_file() -> Tracked {
@@ -133,23 +157,43 @@ fn with_a_saved_file() -> Tracked {
 fn write_costs_its_page_and_a_new_name_only_the_index() {
     let mut tracked = with_a_saved_file();
     tracked.change((0, 0, 0, 9000, 10));
-    assert_eq!(tracked.save(&[]).data_bytes(), 2 * 4096);
+    assert_eq!(data_of_files(&tracked.save(&[])), 4096);
     for (way, one, other) in [(5, 0, 1), (7, 1, 0), (6, 0, 0)] {
         tracked.change((way, one, other, 0, 0));
-        assert_eq!(tracked.save(&[]).data_bytes(), 4096);
+        assert_eq!(data_of_files(&tracked.save(&[])), 0);
         tracked.audit();
         assert_eq!(tracked.save(&[]).edits(), []);
     }
 }
 
 #[test]
-fn overwritten_file_is_not_listed_again_but_a_longer_one_is() {
-    for (offset, is_listed) in [(9000, false), (500_000, true)] {
+fn written_file_is_not_listed_again_but_a_shorter_or_punched_one_is() {
+    for (way, offset, is_listed) in [(0, 9000, false), (0, 500_000, false), (4, 9000, true), (11, 9000, true)] {
         let mut tracked = with_a_saved_file();
-        tracked.change((0, 0, 0, offset, 10));
+        tracked.change((way, 0, 0, offset, 10));
         drop(tracked.tracker.freeze(&mut tracked.listing).unwrap());
         assert_eq!(!tracked.listing.take_revision().inodes.is_empty(), is_listed);
     }
+}
+
+#[test]
+fn unrecorded_append_during_a_recorded_write_is_saved() {
+    let mut tracked = with_a_saved_file();
+    let file = open(&tracked.world.at("a")).unwrap();
+    let changing = tracked.tracker.begin();
+    changing.record(Recorded::Bytes(inode(&tracked.world.at("a")).unwrap(), 0..3));
+    changing.trace(&file, || file.write_all_at(b"own", 0).and(file.write_all_at(b"other", 409_600))).unwrap();
+    drop(changing);
+    assert!(tracked.save(&[]).size() > 400_000 + 2 * 4096);
+}
+
+#[test]
+fn append_to_a_file_with_many_holes_changes_little_of_its_record() {
+    let mut tracked = with_a_saved_file();
+    (100..2100).for_each(|nth| tracked.change((0, 0, 0, nth * 8192 + 1, 4095)));
+    tracked.save(&[]);
+    tracked.change((0, 0, 0, 2099 * 8192 + 4097, 4095));
+    assert_eq!(data_of_files(&tracked.save(&[])), 4096);
 }
 
 #[test]
@@ -173,7 +217,7 @@ fn unrecorded_changes_are_found_by_the_audit_and_by_a_scan() {
 
     change(&tracked.world, (0, 1, 0, 6, 2));
     tracked.listing.rescan(File::open(tracked.world.at("")).unwrap());
-    assert_eq!(tracked.save(&[]).data_bytes(), 4096 + 15);
+    assert_eq!(data_of_files(&tracked.save(&[])), 15);
 }
 
 #[test]
@@ -185,7 +229,7 @@ fn first_patch_of_a_loaded_directory_has_only_its_changes() {
     tracked.world.versions = Versions::of_loaded(&index, &mut tracked.listing).unwrap();
     tracked.change((5, 0, 1, 0, 0));
     tracked.change((0, 1, 0, 9000, 10));
-    assert_eq!(tracked.save(&[]).data_bytes(), 2 * 4096);
+    assert_eq!(data_of_files(&tracked.save(&[])), 4096);
 }
 
 #[test]
@@ -204,7 +248,7 @@ fn changes_of_renumbered_inodes_are_found_by_their_paths() {
     changing.record(Recorded::Name(folder, "new".as_ref()));
     fs::write(tracked.world.at("new"), "x").unwrap();
     drop(changing);
-    assert_eq!(tracked.save(&[]).data_bytes(), 4096 + 1);
+    assert_eq!(data_of_files(&tracked.save(&[])), 1);
 }
 
 #[test]

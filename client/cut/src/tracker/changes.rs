@@ -22,7 +22,8 @@ pub(super) const WHOLE: Range<u64> = 0..u64::MAX;
 /// One change to a directory.
 #[derive(Clone, Debug)]
 pub enum Change<'a> {
-    /// These bytes of a file are written or cleared. A truncation changes all bytes from the new end on.
+    /// These bytes of a file are written, or are cleared after a [`Change::Attributes`]. A truncation changes all bytes
+    /// from the new end on.
     Bytes(Inode, Range<u64>),
     /// The mode, owner, times, extended attributes or allocation of an inode are set, or it gets a further name.
     Attributes(Inode),
@@ -36,6 +37,8 @@ pub enum Change<'a> {
 pub(super) struct Changes {
     /// The inodes that have changed in any way, with their changed bytes.
     pub(super) inodes: HashMap<Inode, RangeSet<u64>>,
+    /// Those of them that have had other changes than writes.
+    reshaped: HashSet<Inode>,
     pub(super) names: HashSet<(Inode, OsString)>,
     /// The path of each inode at its first change, unless it is new or has none.
     pub(super) paths: HashMap<Inode, PathBuf>,
@@ -50,6 +53,9 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) fn add(&mut self, change: Change<'_>) {
+        if let Change::Attributes(inode) | Change::Created(inode) = change {
+            self.reshaped.insert(inode);
+        }
         match change {
             Change::Bytes(file, bytes) => self.add_bytes(file, bytes),
             Change::Attributes(inode) => self.add_bytes(inode, 0..0),
@@ -78,6 +84,11 @@ impl Changes {
     /// Returns whether a file was created or emptied since the last cut.
     pub(super) fn is_whole(&self, file: Inode) -> bool {
         self.inodes.get(&file).and_then(RangeSet::first) == Some(&WHOLE)
+    }
+
+    /// Returns the writes to a file, if it has no other change and each of its changed pages was written.
+    pub(super) fn plain_writes(&self, file: Inode) -> Option<&Trace> {
+        self.traces.get(&file).filter(|_| self.coarsenings == 0 && !self.reshaped.contains(&file))
     }
 
     fn add_bytes(&mut self, file: Inode, bytes: Range<u64>) {

@@ -138,13 +138,13 @@ impl Listing {
     }
 
     /// Turns the changes into stale paths. Returns those at which the command may have put another entry.
-    fn mark_stale(&mut self, changes: Changes) -> BTreeSet<PathBuf> {
+    fn mark_stale(&mut self, mut changes: Changes) -> BTreeSet<PathBuf> {
         let mut own = BTreeSet::new();
         if changes.has_overflowed {
             self.nodes.clear();
             self.stale.insert(PathBuf::new());
         }
-        for (folder, name) in changes.names {
+        for (folder, name) in changes.names.drain() {
             let Some(path) = self.path_of(folder).map(|folder| folder.join(name)) else { continue };
             // The times of an inode also change when it loses a name.
             self.recorded.extend(self.inode_at(&path));
@@ -160,8 +160,8 @@ impl Listing {
             own.insert(path.clone());
             self.distrust(path);
         }
-        for (inode, bytes) in changes.inodes {
-            if changes.traces.get(&inode).and_then(|trace| self.follow_overwrite(inode, &bytes, trace)).is_some() {
+        for (inode, bytes) in std::mem::take(&mut changes.inodes) {
+            if changes.plain_writes(inode).and_then(|trace| self.follow_writes(inode, &bytes, trace)).is_some() {
                 continue;
             }
             let Some(node) = self.nodes.get(&inode) else { continue };
@@ -172,14 +172,17 @@ impl Listing {
         own
     }
 
-    /// Updates a file if only its existing data has changed, at a cost that does not depend on its size or its holes.
-    fn follow_overwrite(&mut self, inode: Inode, bytes: &RangeSet<u64>, trace: &Trace) -> Option<()> {
-        let node =
-            self.nodes.get(&inode).filter(|node| !self.recorded.contains(&inode) && node.has_data_at(bytes))?;
+    /// Updates a file that was only written, without a search for its holes.
+    fn follow_writes(&mut self, inode: Inode, bytes: &RangeSet<u64>, trace: &Trace) -> Option<()> {
+        let node = self.nodes.get_mut(&inode).filter(|node| node.is_file() && !self.recorded.contains(&inode))?;
         let [path] = node.paths.as_slice() else { return None };
-        let (file, path) = (open_below(&self.root, path).ok()?, path.as_os_str().as_bytes().to_vec());
-        let modified = self.nodes.get_mut(&inode)?.refresh_times(&file, trace, &mut self.accounts)?;
-        self.revision.overwritten.insert(inode, (path, modified));
+        let file = open_below(&self.root, path).ok()?;
+        let mut written = node.follow_writes(&file, (bytes, trace), &mut self.accounts)?;
+        if let Some(earlier) = self.revision.written.remove(&inode) {
+            written.pages.extend(earlier.pages);
+            written.has_grown |= earlier.has_grown;
+        }
+        self.revision.written.insert(inode, written);
         self.revision.bytes.entry(inode).or_default().extend(bytes.iter().cloned());
         self.unchecked.insert(inode);
         self.set_unsynced(inode);

@@ -3,13 +3,13 @@
 use std::collections::{BTreeSet, HashSet};
 use std::io;
 
-use cairn_client_files::tree::image::{Index, PAGE, Placed, Run};
+use cairn_client_files::sqlite::JOURNAL;
+use cairn_client_files::tree::image::{FileData, Index, PAGE, Placed, Run};
 use cairn_client_files::tree::shown;
 use cairn_client_protocol::limits::check_size;
-use rangemap::RangeSet;
 
 use super::{Origin, Origins, SourceChanges, Versions, compare};
-use crate::cut_files::{CutFiles, FileKey, ListedFiles, RevisedFiles, Revision};
+use crate::cut_files::{CutFiles, FileKey, ListedFiles, RevisedFiles, Revision, Written};
 use crate::joint_commit::Journals;
 use crate::stamp::Inode;
 
@@ -32,7 +32,7 @@ impl Versions {
 
     /// Works like [`Versions::advance`] for any directory.
     pub fn follow(&mut self, files: &mut dyn RevisedFiles) -> io::Result<()> {
-        let Revision { is_whole, is_rewritten, paths, mut inodes, overwritten, bytes } = files.take_revision();
+        let Revision { is_whole, is_rewritten, paths, mut inodes, written, bytes } = files.take_revision();
         let mut changes: SourceChanges = bytes.into_iter().map(|(file, bytes)| (Some(file), bytes)).collect();
         if is_rewritten {
             self.unsaved.extend(std::mem::take(&mut self.origins).into_iter().map(|(bytes, _)| bytes));
@@ -40,13 +40,8 @@ impl Versions {
         // The end of a joint commit changes the version of its journals, but not their files.
         inodes.extend(&self.uncommitted);
         if !is_whole && !self.origins.is_empty() {
-            for (file, (path, modified)) in overwritten {
-                if !inodes.contains(&file) && self.layout.touch(&path, modified) {
-                    for bytes in changes.get(&Some(file)).into_iter().flat_map(RangeSet::iter) {
-                        let runs = self.layout.runs_within((file, 0), bytes.start / PAGE..bytes.end.div_ceil(PAGE));
-                        self.unsaved.extend(runs.map(|run| run.place(u64::MAX)));
-                    }
-                } else {
+            for (file, written) in written {
+                if !inodes.contains(&file) && self.add_written(file, written, &changes).is_none() {
                     inodes.insert(file);
                 }
             }
@@ -59,6 +54,27 @@ impl Versions {
         self.journals = Journals::default();
         self.find_uncommitted(files.entries(), files)?;
         self.add_origins(&old, files.entries(), &mut changes)
+    }
+
+    /// Follows the writes to a file without a look at its other pages. Returns `None` if it must be laid out again.
+    fn add_written(
+        &mut self,
+        file: Inode,
+        Written { entry, pages, has_grown }: Written,
+        changes: &SourceChanges,
+    ) -> Option<()> {
+        let key = (file, 0);
+        // A write to a journal may begin a joint commit.
+        let (size, _) = entry.file().filter(|_| !entry.path.ends_with(JOURNAL.as_bytes()))?;
+        if has_grown || !self.layout.touch(&entry.path, entry.modified) {
+            self.layout.add([(entry, Some(FileData { key, pages }))]).ok().filter(|fits| *fits)?;
+        }
+        let changed = changes.get(&Some(file))?.iter().map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE));
+        for run in changed.flat_map(|pages| self.layout.runs_within(key, pages)) {
+            self.origins.insert(run.place(size), origin_of(file, &run));
+            self.unsaved.insert(run.place(size));
+        }
+        Some(())
     }
 
     /// Lays out only these inodes again, and drops those of `paths` that are gone. Returns false if that does not suffice.

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use cairn_client_files::tree::extent::{self, Extent};
 use cairn_client_files::tree::image::{Body, Entry, FileData, PAGE, Placed};
-use cairn_client_files::tree::{Accounts, Attributes, Found, modified};
+use cairn_client_files::tree::{Accounts, Attributes, EXTENTS_MAX, Found, modified};
 use rangemap::RangeSet;
 use rustix::fs::{FileType, Stat, Timespec, fstat};
 
 use crate::content::pages_in;
-use crate::cut_files::FileKey;
+use crate::cut_files::{FileKey, Written};
 use crate::stamp::{self, FileStamp};
 use crate::tracker::trace::Trace;
 
@@ -34,7 +34,7 @@ pub(super) struct Node {
     /// A file has no runs here.
     pub(super) body: Body,
     pub(super) extents: Vec<Extent>,
-    /// Its space on the disk. A new hole lowers it.
+    /// Its space on the disk.
     pub(super) blocks: u64,
 }
 
@@ -83,28 +83,49 @@ impl Node {
         matches!(self.body, Body::File { .. })
     }
 
-    /// Returns whether these are some bytes of the file, and none of their pages is a hole.
-    pub(super) fn has_data_at(&self, bytes: &RangeSet<u64>) -> bool {
-        let has_data = |bytes: &Range<u64>| {
-            let earlier = self.extents.get(..self.extents.partition_point(|extent| extent.offset <= bytes.start));
-            earlier
-                .and_then(<[Extent]>::last)
-                .is_some_and(|extent| bytes.end <= (extent.offset + extent.length).next_multiple_of(PAGE))
-        };
-        !bytes.is_empty() && bytes.iter().all(has_data)
+    /// Takes the size and the times of the open file, in which these bytes were written. Returns `None` if anything else
+    /// differs, or another process has written to it. The file must then be read again.
+    pub(super) fn follow_writes(
+        &mut self,
+        file: &File,
+        (bytes, trace): (&RangeSet<u64>, &Trace),
+        accounts: &mut Accounts,
+    ) -> Option<Written> {
+        let now = Self::new(&fstat(file).ok()?, Attributes::read(file, accounts).ok()?, Body::Folder);
+        let size = now.stamp.size;
+        let is_explained = (now.stamp.inode, now.links, &now.attributes)
+            == (self.stamp.inode, self.links, &self.attributes)
+            && trace.explains(&self.stamp, &now.stamp)
+            && size >= self.stamp.size
+            && bytes.last()?.end <= size.next_multiple_of(PAGE)
+            && (size == self.stamp.size || bytes.last()?.end >= size);
+        if !is_explained {
+            return None;
+        }
+        let mut has_grown = size > self.stamp.size;
+        for bytes in bytes.iter() {
+            has_grown |= self.add_data(bytes.start..bytes.end.min(size));
+        }
+        if has_grown && self.extents.len() >= EXTENTS_MAX || !has_grown && now.blocks != self.blocks {
+            return None;
+        }
+        self.blocks = now.blocks;
+        self.stamp = now.stamp;
+        self.modified = now.modified;
+        self.body = Body::File { size, runs: Vec::new() };
+        let pages = bytes.iter().map(|bytes| bytes.start / PAGE..bytes.end.div_ceil(PAGE)).collect();
+        Some(Written { entry: self.describe(self.paths.first()?), pages, has_grown })
     }
 
-    /// Takes the times of the open file, and returns the modification time. Returns `None` if anything else differs,
-    /// or another process has written to it.
-    pub(super) fn refresh_times(&mut self, file: &File, trace: &Trace, accounts: &mut Accounts) -> Option<Timespec> {
-        let now = Self::new(&fstat(file).ok()?, Attributes::read(file, accounts).ok()?, Body::Folder);
-        let shape = |node: &Self| (node.stamp.inode, node.stamp.size, node.links, node.blocks);
-        (shape(&now) == shape(self) && now.attributes == self.attributes && trace.explains(&self.stamp, &now.stamp))
-            .then(|| {
-                self.stamp = now.stamp;
-                self.modified = now.modified;
-                now.modified
-            })
+    /// Joins these bytes with the extents that they touch. Returns whether some of them were in none.
+    fn add_data(&mut self, bytes: Range<u64>) -> bool {
+        let end_of = |extent: &Extent| extent.offset + extent.length;
+        let first = self.extents.partition_point(|extent| end_of(extent) < bytes.start);
+        let places = first..self.extents.partition_point(|extent| extent.offset <= bytes.end);
+        let touched = self.extents.get(places.clone()).unwrap_or_default();
+        let offset = touched.iter().map(|extent| extent.offset).fold(bytes.start, u64::min);
+        let joined = [Extent { offset, length: touched.iter().map(end_of).fold(bytes.end, u64::max) - offset }];
+        !self.extents.splice(places, joined).eq(joined)
     }
 
     /// Returns whether this is a file whose write-back may still fail.
@@ -132,13 +153,18 @@ impl Node {
         self.paths.binary_search_by(|known| known.as_path().cmp(path))
     }
 
-    /// Returns the entry for one of its paths. All but the first are hard links.
+    /// Returns the entry for one of its paths, with its data.
     pub(super) fn entry(&self, path: &Path) -> Placed<FileKey> {
+        let entry = self.describe(path);
+        let data = entry.file().map(|_| FileData { key: (self.stamp.inode, 0), pages: pages_in(&self.extents) });
+        (entry, data)
+    }
+
+    /// Returns the entry for one of its paths. All but the first are hard links.
+    fn describe(&self, path: &Path) -> Entry {
         let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let first = self.paths.first().filter(|first| *first != path && self.body != Body::Folder);
         let body = first.map_or_else(|| self.body.clone(), |first| Body::Link(bytes(first)));
-        let entry = Entry { path: bytes(path), modified: self.modified, attributes: self.attributes.clone(), body };
-        let data = entry.file().map(|_| FileData { key: (self.stamp.inode, 0), pages: pages_in(&self.extents) });
-        (entry, data)
+        Entry { path: bytes(path), modified: self.modified, attributes: self.attributes.clone(), body }
     }
 }

@@ -105,8 +105,11 @@ impl Entry {
 
     /// Returns the record, padded to whole cells.
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
-        let body = encoding().serialize(self).map_err(io::Error::other)?;
-        let mut record = [&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes(), &body[..]].concat();
+        let mut record = vec![0; LENGTH_BYTES];
+        // A limit would take another pass. The layout limits the whole index.
+        encoding().with_no_limit().serialize_into(&mut record, self).map_err(io::Error::other)?;
+        let length = u32::try_from(record.len() - LENGTH_BYTES).map_err(io::Error::other)?;
+        record.splice(..LENGTH_BYTES, length.to_le_bytes());
         record.resize(record.len().next_multiple_of(CELL_BYTES), 0);
         Ok(record)
     }

@@ -204,9 +204,13 @@ impl<K: Copy + Eq + Hash> Layout<K> {
     /// Writes to the index from this cell on, unless the index is too short.
     fn write(&mut self, cell: u64, bytes: &[u8]) {
         let start = cell as usize * CELL_BYTES;
-        if let Some(place) = self.index.get_mut(start..start + bytes.len()).filter(|place| *place != bytes) {
-            place.copy_from_slice(bytes);
-            self.changed.insert(start as u64 / PAGE * PAGE..((start + bytes.len()) as u64).next_multiple_of(PAGE));
+        let Some(place) = self.index.get_mut(start..start + bytes.len()) else { return };
+        let cells = (cell..).zip(place.chunks(CELL_BYTES).zip(bytes.chunks(CELL_BYTES)));
+        let changed: Vec<u64> = cells.filter(|(_, (old, new))| old != new).map(|(cell, _)| cell).collect();
+        for cells in changed.chunk_by(|cell, next| cell + 1 == *next) {
+            let start = cells.first().unwrap_or(&cell) * CELL_BYTES as u64;
+            self.changed.insert(start..start + (cells.len() * CELL_BYTES) as u64);
         }
+        place.copy_from_slice(bytes);
     }
 }
