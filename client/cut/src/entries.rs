@@ -107,8 +107,8 @@ impl MirrorEntries {
         }
     }
 
-    pub(super) fn set_synced(&mut self) {
-        self.queue.iter_mut().for_each(|entry| entry.is_synced = true);
+    pub(super) fn set_synced(&mut self, mut is_synced: impl FnMut(&MirrorEntry) -> bool) {
+        self.queue.iter_mut().for_each(|entry| entry.is_synced |= is_synced(entry));
     }
 
     /// Records that the next version must take the entries of an inode again.

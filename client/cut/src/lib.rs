@@ -17,7 +17,8 @@
 //!    causes another pause.
 //! 5. After the pause, [`Versions`] maps each byte of the version to a file: a database with its log folded in, or a
 //!    directory laid out as an image. Comparing that map with the previous one gives a patch. The first cut after a
-//!    start or a takeover has no previous map, and is compared with the bytes of the newest version.
+//!    start or a takeover has no previous map, and is compared with the newest version: with the checksums that a load
+//!    has verified, or else with its bytes.
 //!
 //! A missed change would be silent. A probe therefore finds out which changes a file system's times reveal, and a file
 //! is read wherever they prove nothing. Reading ahead also audits files that seem unchanged, and large databases, every

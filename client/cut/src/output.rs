@@ -4,9 +4,10 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
 use cairn_client_agent::host::Fingerprint;
-use cairn_client_files::tree::image::{self, Entry, FileData, Placed};
+use cairn_client_files::tree::image::{self, Entry, FileData, Index, Placed};
 use cairn_client_files::tree::sync::{SYNCED_ALONE_MAX, sync_tree};
 use cairn_client_files::tree::walk::{followed, open_root};
 use cairn_client_files::tree::{TarStream, Warnings, shown};
@@ -152,6 +153,21 @@ impl Mirror {
         Ok(self.contents.get(&entry.stamp.inode).ok_or(ErrorKind::NotFound)?)
     }
 
+    /// Spares the next sync the entries that a load has made durable before the time `at`, counted from 1970. A sync of
+    /// the whole file system would also wait for the mirror.
+    pub fn set_loaded(&mut self, index: &Index, at: Duration) {
+        self.entries.set_synced(|MirrorEntry { path, stamp, is_followed, .. }| {
+            let is_durable = !is_followed
+                && stamp.is_settled(at, false)
+                && index.entry(path).is_some_and(|loaded| loaded.modified == stamp.modified_at())
+                && self.contents.get(&stamp.inode).is_none_or(|file| !file.may_hide_changes());
+            if is_durable {
+                self.unsynced.remove(&stamp.inode);
+            }
+            is_durable
+        });
+    }
+
     /// Makes the state itself durable, as far as it has changed between the last call and this cut.
     pub fn sync_source(&mut self) -> io::Result<()> {
         let with_data = self.entries.iter().filter(|entry| matches!(entry.body, Body::File | Body::Folder(_)));
@@ -173,7 +189,7 @@ impl Mirror {
                 content.distrust();
             }
         }
-        self.entries.set_synced();
+        self.entries.set_synced(|_| true);
         self.unsynced = HashSet::new();
         Ok(())
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use cairn_client_files::tree::image::{self, Index, Update};
 use cairn_client_files::tree::{Owner, pack};
+use cairn_store::digest::{BlockTable, TableTracker};
 use cairn_store::disk::{ReadAt, read_patch_file};
 use cairn_store::patch::Patch;
 use cairn_store::segment::Kind;
@@ -461,6 +462,35 @@ fn first_cut_becomes_a_patch_of_a_shorter_or_longer_version() {
         let differences = world.versions.differences(&world.mirror, &world.saved, 0);
         world.versions.set_parent(its_size as u64, differences.into_iter().collect());
         assert!(world.save().edits().iter().all(|edit| edit.bytes.start >= 4096), "the first page is equal");
+    }
+}
+
+#[test]
+fn checksums_of_a_load_locate_changes_in_the_blocks_that_it_has_patched() {
+    const MIB: u64 = 1 << 20;
+    let mut world = World::new(Kind::File);
+    let loaded = Memory(vec![1; 3 * MIB as usize + 5]);
+    let mut checksums = TableTracker::new(BlockTable::of(&loaded.0));
+    checksums.update(loaded.size(), std::iter::once(0..1), |buffer, at| loaded.read_exact_at(buffer, at)).unwrap();
+    fs::write(world.at(""), &loaded.0).unwrap();
+    [20_000, 2 * MIB, 4 * MIB].iter().for_each(|at| open(&world.at("")).unwrap().write_all_at(&[2], *at).unwrap());
+    world.save();
+    let (bytes, blocks) = world.versions.compare_checksums(&world.mirror, &checksums, NEVER).unwrap();
+    assert_eq!((bytes, blocks), (std::iter::once(16 << 10..32 << 10).collect(), vec![2]));
+}
+
+#[test]
+fn only_the_unchanged_entries_of_a_load_count_as_durable() {
+    let mut world = World::new(Kind::Tree);
+    let before = stamp::now();
+    ["changed", "kept"].iter().for_each(|name| fs::create_dir(world.at(name)).unwrap());
+    world.save();
+    let index = Index::read(&mut world.saved.as_slice(), world.saved.len() as u64).unwrap();
+    fs::create_dir(world.at("changed/new")).unwrap();
+    world.cut().unwrap();
+    for (at, expected) in [(before, [false; 4]), (before + Duration::from_secs(3600), [true, false, false, true])] {
+        world.mirror.set_loaded(&index, at);
+        assert_eq!(Vec::from_iter(world.mirror.entries.iter().map(|entry| entry.is_synced)), expected);
     }
 }
 

@@ -12,6 +12,7 @@ use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
+use cairn_store::digest::{BLOCK_BYTES, TableTracker};
 use cairn_store::disk::patch_file_header;
 use cairn_store::patch::{EDITS_MAX, Edit, PAGE_BYTES, Patch, PatchBuilder};
 use cairn_store::segment::Kind;
@@ -126,6 +127,27 @@ impl Versions {
             // The program has renamed or shortened a file below the mount.
             Err(_) => vec![compared],
         }
+    }
+
+    /// Compares this version with another one by its checksums. Returns the bytes that differ, and the further blocks
+    /// that differ in unknown places.
+    pub fn compare_checksums(
+        &self,
+        files: &dyn CutFiles,
+        other: &TableTracker,
+        must_stop: &Limit<'_>,
+    ) -> io::Result<(RangeSet<u64>, Vec<u64>)> {
+        let (mut differences, mut blocks, mut own) = (RangeSet::new(), Vec::new(), Vec::new());
+        let size = other.table().size();
+        for (index, start) in (0..).zip((0..size.min(self.size)).step_by(BLOCK_BYTES)) {
+            check_needed(must_stop)?;
+            self.read(files, &(start..size.min(start + BLOCK_BYTES as u64)), &mut own)?;
+            match other.differences(index, &own) {
+                Some(bytes) => differences.extend(bytes),
+                None => blocks.push(index),
+            }
+        }
+        Ok((differences, blocks))
     }
 
     /// Lets the next patch apply to another version, which has `size` bytes and these [`Versions::differences`].

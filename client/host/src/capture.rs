@@ -29,6 +29,7 @@ use cairn_client_guard::pauser::{CurrentPauser, Pauser};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_protocol::lease::Moment;
 use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::DeliveredVersion;
 use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
 use cairn_store::digest::Digest;
@@ -128,6 +129,11 @@ impl StateReader {
     /// Continues the layout of the newest version, if that is an image with this index.
     pub(super) async fn inherit(self: &Arc<Self>, index: Option<Index>) {
         self.with_series(move |series| series.inherit(index.as_ref())).await;
+    }
+
+    /// Records the version from which the state was loaded.
+    pub(super) async fn set_loaded(self: &Arc<Self>, loaded: DeliveredVersion) {
+        self.with_series(|series| series.set_loaded(loaded)).await;
     }
 
     /// Records that the next cut does not follow the last one that was saved.

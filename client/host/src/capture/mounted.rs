@@ -15,16 +15,15 @@ use std::time::Duration;
 
 use cairn_client_agent::machine::{Capture, Cut, Look, Open, Print, Writer};
 use cairn_client_cut::{Limit, Listing, Source, Tracker};
-use cairn_client_files::tree::image::Index;
 use cairn_client_files::tree::open_root;
 use cairn_client_mount::flusher::Flusher;
 use cairn_client_mount::{Fsyncs, Mount, copy_up_links};
 use cairn_client_protocol::api::Error;
 use cairn_client_protocol::fault::{Cause, Fault, FileFault};
 use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::DeliveredVersion;
 use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
-use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
 
 use super::cutter::Uncut;
@@ -109,7 +108,7 @@ impl MountedState {
     pub(crate) async fn mount(
         self: &Arc<Self>,
         node: &Client,
-        loaded: Option<(Index, Digest, u64)>,
+        loaded: Option<DeliveredVersion>,
     ) -> Result<(), Fault> {
         self.check_level(node).await?;
         if loaded.is_some() {

@@ -3,22 +3,24 @@
 //! The changes of a cut are kept until a save is known to have committed them, so a patch after a failed save has the
 //! changes of both. The node refuses a patch unless the newest version has the digest that it names (R21).
 //!
-//! If the newest version is not one of these cuts, as after a takeover, the cut is compared with that version's bytes.
+//! If the newest version is not one of these cuts, as after a takeover, the cut is compared with that version. The checksums
+//! that its load has verified spare reading most of it again.
 
 use std::io;
+use std::time::Duration;
 
 use cairn_client_cut::{CutFiles, Limit, Listing, Mirror, Source, Tracker, Versions};
 use cairn_client_files::replaced::sync_folder_of;
 use cairn_client_files::tree::image::Index;
 use cairn_client_protocol::api::Code;
 use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_requests::deliver::DeliveredVersion;
 use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::spool::{Spool, SpoolFile};
-use cairn_store::digest::{BLOCK_BYTES, Digest};
+use cairn_store::digest::{BLOCK_BYTES, Digest, TableTracker};
 use cairn_store::patch::Patch;
 use cairn_store::plan::patch::is_worthwhile;
 use cairn_store::segment::Kind;
-use rangemap::RangeSet;
 use tokio::runtime::Handle;
 
 use super::staged::{Content, Staged};
@@ -36,6 +38,10 @@ pub(super) struct Series {
     /// `None` until the first cut is staged, and while a directory is saved as a tar stream.
     versions: Option<Versions>,
     parent: Parent,
+    /// The checksums of the version from which the state was loaded, until the next save.
+    loaded: Option<TableTracker>,
+    /// The index of that version and the time at which its files were durable, until the next cut is staged.
+    durable: Option<(Index, Duration)>,
     /// The number of cuts that were staged.
     staged: u64,
     failures: u32,
@@ -66,16 +72,29 @@ pub(super) struct Staging<'a> {
 }
 
 impl Series {
-    /// Continues from the image with this index, digest and size, whose unchanged files are in `listing`.
-    pub(super) fn of_loaded((index, digest, size): &(Index, Digest, u64), listing: &mut Listing) -> Option<Self> {
-        let versions = Some(Versions::of_loaded(index, listing)?);
-        Some(Self { versions, parent: Parent::Known(*digest, *size), has_inherited: true, ..Self::default() })
+    /// Continues from a loaded image, whose unchanged files are in `listing`.
+    pub(super) fn of_loaded(loaded: &DeliveredVersion, listing: &mut Listing) -> Option<Self> {
+        let versions = Some(Versions::of_loaded(loaded.index.as_ref()?, listing)?);
+        let table = loaded.checksums.table();
+        Some(Self {
+            versions,
+            parent: Parent::Known(table.digest(), table.size()),
+            has_inherited: true,
+            ..Self::default()
+        })
     }
 
     /// Continues the layout of the newest version, if that is an image with this index.
     pub(super) fn inherit(&mut self, index: Option<&Index>) {
         self.has_inherited = true;
         self.versions = self.versions.take().or_else(|| index.map(|index| Versions::new(Some(index))));
+    }
+
+    /// Continues from a loaded version, whose files may change before a mirror has them.
+    pub(super) fn set_loaded(&mut self, DeliveredVersion { checksums, index, durable_at }: DeliveredVersion) {
+        self.inherit(index.as_ref());
+        self.loaded = Some(checksums);
+        self.durable = index.zip(Some(durable_at));
     }
 
     /// Makes the next cut be compared with the bytes of the newest version.
@@ -107,6 +126,9 @@ impl Series {
         };
         let patched = patched.map_err(failed)?;
         let attributes = (kind == Kind::File).then(|| mirror.describe_file()).transpose().map_err(failed)?;
+        if let Some((index, at)) = self.durable.take() {
+            mirror.set_loaded(&index, at);
+        }
         mirror.sync_source().map_err(|error| damage.report(&error))?;
         sync_folder_of(&path)?;
         let whole = Staged {
@@ -128,7 +150,7 @@ impl Series {
         if matches!(self.parent, Parent::Unread) {
             drop(tracker.freeze(listing)?);
             listing.set_read_whole();
-            let compared = compare_with(newest, self.follow(listing)?, (&*listing, Kind::Tree), is_cancelled);
+            let compared = compare_with(newest, None, self.follow(listing)?, (&*listing, Kind::Tree), is_cancelled);
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
         Ok(())
@@ -190,7 +212,13 @@ impl Series {
         let size = versions.size();
         let may_patch = staging.takes_patches && size > BLOCK_BYTES as u64;
         if may_patch && matches!(self.parent, Parent::Unread) {
-            let compared = compare_with(newest, versions, (&*mirror, mirror.source().kind), staging.is_cancelled);
+            let compared = compare_with(
+                newest,
+                self.loaded.take(),
+                versions,
+                (&*mirror, mirror.source().kind),
+                staging.is_cancelled,
+            );
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
         let patch = patch_of(versions, self.parent).filter(|_| may_patch);
@@ -203,6 +231,7 @@ impl Series {
 
     /// Records the result of saving the staged state with this number.
     pub(super) fn record(&mut self, number: Option<u64>, result: &Result<Digest, Fault>) {
+        self.loaded = None;
         match (self.versions.as_mut().filter(|_| number == Some(self.staged)), result) {
             (Some(versions), Ok(digest)) => {
                 versions.set_saved();
@@ -255,17 +284,23 @@ fn patch_of(versions: &Versions, parent: Parent) -> Option<Patch> {
 /// Makes the newest version the parent of `versions`. Returns `None` if it cannot be read, or differs too much.
 async fn compare_with(
     newest: impl Future<Output = Option<NewestVersion>>,
+    checksums: Option<TableTracker>,
     versions: &mut Versions,
     (files, kind): (&dyn CutFiles, Kind),
     is_cancelled: &Limit<'_>,
 ) -> Option<Parent> {
     let size = versions.size();
+    // The node would not keep a transfer open meanwhile.
+    let known =
+        checksums.and_then(|known| Some((versions.compare_checksums(files, &known, is_cancelled).ok()?, known)));
     let newest = newest.await.filter(|newest| newest.kind == kind)?;
     let (digest, its_size) = (newest.digest, newest.size);
     if !is_worthwhile(size.abs_diff(its_size), size) {
         return None;
     }
-    let (mut differences, mut differing) = (RangeSet::new(), 0);
+    let (found, checksums) = known.filter(|(_, known)| known.table().digest() == digest).unzip();
+    let (mut differences, blocks) = found.unwrap_or_default();
+    let mut differing: u64 = differences.iter().map(|bytes| bytes.end - bytes.start).sum();
     let compare = |bytes: &[u8], offset| {
         for page in versions.differences(files, bytes, offset) {
             differing += page.end - page.start;
@@ -276,7 +311,10 @@ async fn compare_with(
             false => Err(io::Error::other("a patch is not needed")),
         }
     };
-    let compared = newest.read(compare).await;
+    let compared = match checksums {
+        Some(checksums) => newest.read_blocks(checksums.table(), &blocks, compare).await,
+        None => newest.read(compare).await,
+    };
     compared.inspect_err(|error| tracing::debug!("the cut is not saved as a patch: {error}")).ok()?;
     versions.set_parent(its_size, differences);
     Some(Parent::Known(digest, its_size))

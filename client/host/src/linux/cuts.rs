@@ -26,7 +26,9 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     type Staged = Staged;
 
     async fn begin_run(&self, has_closed_version: bool) {
-        self.context.output.forget().await;
+        if let Some(loaded) = self.context.output.take_version().await {
+            self.context.reader.set_loaded(loaded).await;
+        }
         self.context.reader.begin_run(has_closed_version).await;
     }
 

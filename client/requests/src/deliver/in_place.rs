@@ -14,6 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use cairn_client_files::blocking::blocking;
 use cairn_client_files::replaced::{Replaced, put_aside};
@@ -51,6 +52,17 @@ pub(super) struct Applied {
     form: Form,
     /// The output's inode and change time after the delivery.
     stamp: Option<(u64, i64, i64)>,
+}
+
+/// The knowledge of a version that its loads leave to the next owner.
+#[derive(Debug)]
+pub struct DeliveredVersion {
+    /// The verified checksums.
+    pub checksums: TableTracker,
+    /// The index, if the version is an image.
+    pub index: Option<Index>,
+    /// The time before which all changes to the output are durable, since 1970.
+    pub durable_at: Duration,
 }
 
 /// The form in which a version was delivered.
@@ -101,11 +113,16 @@ impl InPlace {
         self.take();
     }
 
-    /// Works like [`InPlace::forget`]. If the output has an image, returns its index, digest and size.
-    pub async fn take_image(&self) -> Option<(Index, Digest, u64)> {
+    /// Works like [`InPlace::forget`], and returns the version in the output.
+    pub async fn take_version(&self) -> Option<DeliveredVersion> {
         self.until_idle().await;
-        let Applied { table, form: Form::Image(index), .. } = self.take()? else { return None };
-        Some((index, table.table().digest(), table.table().size()))
+        let Applied { table, form, stamp } = self.take()?;
+        let (_, seconds, nanos) = stamp.unwrap_or_default();
+        Some(DeliveredVersion {
+            checksums: table,
+            index: if let Form::Image(index) = form { Some(index) } else { None },
+            durable_at: Duration::new(seconds.try_into().unwrap_or(0), nanos.try_into().unwrap_or(0)),
+        })
     }
 
     /// Moves the output aside if it is torn. Returns whether it was torn.

@@ -265,6 +265,11 @@ impl Index {
         walked.is_ok() && is_same && entries.next().is_none()
     }
 
+    /// Returns the entry with this path.
+    pub fn entry(&self, path: &[u8]) -> Option<&Entry> {
+        self.entries.get(self.find(path)?)
+    }
+
     /// Returns all entries.
     pub fn entries(&self) -> &[Entry] {
         &self.entries

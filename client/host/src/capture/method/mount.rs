@@ -35,7 +35,7 @@ impl ByMount {
 #[async_trait(?Send)]
 impl CaptureMethod for ByMount {
     async fn attach(&self) -> Result<(), Fault> {
-        let loaded = self.context.output.take_image().await;
+        let loaded = self.context.output.take_version().await.filter(|loaded| loaded.index.is_some());
         if loaded.is_none() {
             self.context.inherit_layout().await;
         }
