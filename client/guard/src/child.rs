@@ -38,7 +38,7 @@ struct Descendants;
 
 impl Guarded for Descendants {
     fn processes(&self, guard: Pid) -> Vec<Pid> {
-        descendants::descendants(guard)
+        descendants::current(guard)
     }
 }
 

@@ -77,6 +77,25 @@ pub(crate) fn descendants(root: Pid) -> Vec<Pid> {
     found.into_iter().filter_map(Pid::from_raw).collect()
 }
 
+/// Works like [`descendants`], usually without a look at the machine's other processes.
+pub(crate) fn current(root: Pid) -> Vec<Pid> {
+    // A list may skip a child whose sibling exits meanwhile. The next one then differs.
+    let first = Process::lists_children().then(|| listed_below(root));
+    first.filter(|first| *first == listed_below(root)).unwrap_or_else(|| descendants(root))
+}
+
+/// Returns the living descendants according to the lists of children.
+fn listed_below(root: Pid) -> Vec<Pid> {
+    let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
+    while let Some(parent) = next.pop() {
+        let is_alive = |child: &i32| Process::of(child).stat().is_none_or(|stat| stat.is_alive);
+        next.extend(
+            Process::of(parent).children().into_iter().filter(|child| is_alive(child) && found.insert(*child)),
+        );
+    }
+    found.into_iter().filter_map(Pid::from_raw).collect()
+}
+
 /// Returns the children of these processes, some of which may have exited. The list is complete for a parent that is
 /// stopped.
 pub(crate) fn children(parents: &[Pid]) -> Vec<Pid> {
@@ -92,8 +111,9 @@ pub(crate) fn children(parents: &[Pid]) -> Vec<Pid> {
 
 /// Groups the visible processes that are alive by their parent. Leaves out most of those that are not descendants.
 ///
-/// Every cut needs this several times, and a machine may have thousands of processes. A process outside this one's
-/// descendants never becomes one, so it is read only once. Process 1 is the exception, because it adopts any orphan.
+/// Without lists of children, every cut needs this several times, and a machine may have thousands of processes. A
+/// process outside this one's descendants never becomes one, so it is read only once. Process 1 is the exception,
+/// because it adopts any orphan.
 fn children_by_parent() -> BTreeMap<i32, Vec<i32>> {
     /// The ids of those processes, with the inodes of their directories. An id that is used again has a new inode.
     static OUTSIDE: Mutex<BTreeMap<i32, u64>> = Mutex::new(BTreeMap::new());
@@ -163,6 +183,7 @@ mod tests {
                 break all;
             }
         };
+        assert_eq!(current(root), all);
         for pid in all {
             kill_process(pid, Signal::KILL).unwrap();
         }
