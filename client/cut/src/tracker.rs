@@ -132,6 +132,7 @@ impl Tracker {
         count: usize,
         is_open_in_mount: impl Fn(Inode) -> bool,
     ) -> io::Result<()> {
+        listing.close_files();
         listing.audit_held(is_open_in_mount);
         for (path, inode) in listing.next_audited(count) {
             listing.audit(&path, inode, || lock(&self.backlog).changes.has(inode));

@@ -35,6 +35,9 @@ use node::Node;
 
 pub use bypass::Bypass;
 
+/// Maximum number of written files that stay open from an update to the end of its cut.
+const OPENED_MAX: usize = 8;
+
 /// The entries of a directory.
 #[derive(Debug)]
 pub struct Listing {
@@ -52,6 +55,8 @@ pub struct Listing {
     unsynced: HashSet<Inode>,
     /// The files that have changed since that call or [`Listing::check_writes`].
     unchecked: HashSet<Inode>,
+    /// Some files that the last update has opened. Its cut reads and checks them next.
+    opened: BTreeMap<Inode, File>,
     outside: Outside,
     accounts: Accounts,
     warnings: Warnings,
@@ -70,6 +75,7 @@ impl Listing {
             revision: Revision { is_whole: true, ..Revision::default() },
             unsynced: HashSet::new(),
             unchecked: HashSet::new(),
+            opened: BTreeMap::new(),
             outside: Outside::default(),
             accounts: Accounts::default(),
             warnings: Warnings::default(),
@@ -99,6 +105,7 @@ impl Listing {
     /// Reads the changed entries again. The directory must hold still. After an error, the next update scans it.
     /// Calls `on_unrecorded` if other processes may have changed an entry.
     pub(super) fn update(&mut self, mut changes: Changes, on_unrecorded: impl FnOnce()) -> Result<(), Fault> {
+        self.close_files();
         let notices = self.outside.take_notices();
         changes.has_overflowed |= notices.has_overflowed;
         let traced = self.traced(&changes);
@@ -183,6 +190,9 @@ impl Listing {
             written.has_grown |= earlier.has_grown;
         }
         self.revision.written.insert(inode, written);
+        if self.opened.len() < OPENED_MAX {
+            self.opened.insert(inode, file);
+        }
         self.revision.bytes.entry(inode).or_default().extend(bytes.iter().cloned());
         self.unchecked.insert(inode);
         self.set_unsynced(inode);
@@ -312,6 +322,11 @@ impl Listing {
         !self.stale.is_empty()
     }
 
+    /// Closes the files of the last update. They would keep their disk space after a removal.
+    pub(super) fn close_files(&mut self) {
+        self.opened.clear();
+    }
+
     /// Opens an entry, unless another inode has replaced the listed one.
     fn open(&self, path: &Path) -> io::Result<File> {
         let file = open_below(&self.root, path)?;
@@ -357,7 +372,10 @@ impl RevisedFiles for Listing {
 
 impl CutFiles for Listing {
     fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.open(self.path_of(file).ok_or(ErrorKind::NotFound)?)?.read_exact_at(buffer, offset)
+        match self.opened.get(&file) {
+            Some(opened) => opened.read_exact_at(buffer, offset),
+            None => self.open(self.path_of(file).ok_or(ErrorKind::NotFound)?)?.read_exact_at(buffer, offset),
+        }
     }
 }
 

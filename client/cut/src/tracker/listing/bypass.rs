@@ -103,6 +103,7 @@ impl Listing {
     /// Stops watching, after an unmount.
     pub fn unwatch(&mut self) {
         self.outside = Outside::default();
+        self.close_files();
     }
 
     /// Returns the reason why only audits find some bypasses, if that is so.

@@ -17,6 +17,7 @@ use crate::stamp::Inode;
 impl Listing {
     /// Makes the entries durable that have changed since the last call.
     pub fn sync(&mut self) -> io::Result<()> {
+        self.close_files();
         let mut is_complete = self.unsynced.len() <= SYNCED_ALONE_MAX;
         let nodes = self.unsynced.iter().filter_map(|inode| self.nodes.get(inode));
         for path in nodes.filter(|node| !matches!(node.body, Body::Symlink(_))).filter_map(|node| node.paths.first())
@@ -42,8 +43,9 @@ impl Listing {
     pub fn check_writes(&mut self) -> io::Result<()> {
         let is_overlay = FsType::of(&self.root)? == FsType::Overlay;
         let check = if is_overlay { File::sync_data } else { take_write_error };
-        for path in self.unchecked.iter().filter_map(|inode| self.path_of(*inode)) {
-            match self.open(path) {
+        let mut opened = std::mem::take(&mut self.opened);
+        for (inode, path) in self.unchecked.iter().filter_map(|inode| Some((inode, self.path_of(*inode)?))) {
+            match opened.remove(inode).map_or_else(|| self.open(path), Ok) {
                 Ok(file) => check(&file)?,
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => return Err(error),
                 // The program has renamed the file since the cut. The next cut checks it at its new path.
