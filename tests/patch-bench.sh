@@ -172,8 +172,9 @@ start_writer() { start_agent "agent-$1" "$1" app "state-$1/" "${@:2}" -- "${pyth
 part_agents() {
     start_cluster
     local nth begun ended
+    "${python[@]}" create_directory state 4 0 4
     for nth in $(seq "$AGENTS"); do
-        "${python[@]}" create_directory "state-$nth" 4 0 4
+        cp -r state "state-$nth"
         start_agent "agent-$nth" "n$((nth % 3 + 1))" "app/$nth" "state-$nth/" --lease 30s \
             -- "${python[@]}" write_directory "state-$nth" 5
     done
