@@ -168,8 +168,8 @@ impl Handles {
     }
 
     /// Returns the use of a file that has not changed since it had the use `before`, without opening it.
-    pub(super) fn use_after(&self, stat: &Stat, before: Use) -> Use {
-        Use { times: before.times, ..self.own_use(stamp::inode(stat)).unwrap_or(Use::CLOSED) }
+    pub(super) fn use_after(&self, inode: Inode, before: Use) -> Use {
+        Use { times: before.times, ..self.own_use(inode).unwrap_or(Use::CLOSED) }
     }
 
     /// Returns the inodes that the program has opened for writing, except its standard output and error.

@@ -65,7 +65,7 @@ pub use mirror::{Dropped, Limit, Mirror, Unconfirmed};
 pub use other_writers::{MountWriters, find_writer};
 pub use source::Source;
 pub use stamp::Inode;
-pub use survey::Survey;
+pub use survey::{Recheck, Survey};
 pub use times::probe_file_system;
 pub use tracker::{Bypass, Change, Changing, Frozen, Listing, Tracker, Watch, noticed_names};
 pub use version::Versions;

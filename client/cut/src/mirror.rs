@@ -117,6 +117,11 @@ impl Mirror {
         })
     }
 
+    /// Lets the first scan share the memory of this survey.
+    pub fn sharing(self, survey: &Survey) -> Self {
+        Self { survey: survey.clone(), ..self }
+    }
+
     /// Returns the state that is mirrored.
     pub fn source(&self) -> &Source {
         &self.source
@@ -253,7 +258,7 @@ impl Mirror {
         let is_skipped = is_current && !is_audited;
         // An encrypted database is recognised only once it has a log, and a lock changes no times.
         if is_skipped && !content.is_database && self.source.kind == Kind::Tree {
-            content.used = scan.handles.use_after(&found.stat, content.used);
+            content.used = scan.handles.use_after(stamp.inode, content.used);
             return Ok(());
         }
         if let Some(used) = own_use.filter(|_| scan.is_ahead && !is_audited && content.has_few_changes(stamp))
@@ -270,7 +275,7 @@ impl Mirror {
             return Err(Dropped::Unjournaled(path));
         }
         if is_skipped {
-            content.used = scan.handles.use_after(&found.stat, content.used);
+            content.used = scan.handles.use_after(stamp.inode, content.used);
             // The next round of the log overwrites an old position sooner.
             if content.log.is_some() && !scan.is_ahead {
                 let now = LogPosition::read(&path, &file, None).map(|(now, _)| Box::new(now));

@@ -1,5 +1,7 @@
 //! The metadata that shows whether a file has changed, and when it can be trusted to.
 
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant, SystemTime};
 
 use rustix::fs::{Stat, Timespec};
@@ -56,6 +58,15 @@ impl FileStamp {
             size: u64::try_from(stat.st_size).unwrap_or(0),
             modified: (stat.st_mtime as i64, stat.st_mtime_nsec as i64),
             changed: Duration::new(seconds, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
+        }
+    }
+
+    pub(super) fn of_metadata(file: &Metadata) -> Self {
+        Self {
+            inode: (file.dev(), file.ino()),
+            size: file.len(),
+            modified: (file.mtime(), file.mtime_nsec()),
+            changed: Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0)),
         }
     }
 

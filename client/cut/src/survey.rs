@@ -1,5 +1,7 @@
 //! The files of a state that are being written, and the test for a checkpoint in progress.
 
+mod recheck;
+
 use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::ffi::OsStr;
@@ -12,12 +14,14 @@ use std::time::Duration;
 
 use cairn_client_agent::machine::{self, Open};
 use cairn_client_files::sqlite::{Databases, INDEX, is_database};
+use cairn_client_files::tree::Found;
 use cairn_client_files::tree::extent::{self, Extent};
 use cairn_client_files::tree::walk::walk_order;
 use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 use rustix::fs::FileType;
 
+pub use self::recheck::Recheck;
 use super::handles::{Handles, Use, WritingProcess};
 use super::source::{ENTRIES_MAX, Source};
 use super::stamp::{FileStamp, Inode};
@@ -45,34 +49,41 @@ struct Surveyed {
 impl Survey {
     /// Examines every file. That opens and closes them, which releases this process's POSIX locks on them.
     pub fn of(source: &Source, handles: &Handles) -> Self {
-        Self::default().again(source, handles)
+        Self::default().again(source, handles, false)
     }
 
-    /// Works like [`Survey::of`], but does not open an ordinary file that was closed in this survey and has not changed
-    /// since. It misses that another process than the program's has opened such a file.
-    pub fn again(&self, source: &Source, handles: &Handles) -> Self {
+    /// Works like [`Survey::of`], and shares memory with this survey. With `skips_idle`, it does not open an ordinary file
+    /// that was closed and has not changed since. It then misses that another process than the program's has opened one.
+    pub fn again(&self, source: &Source, handles: &Handles, skips_idle: bool) -> Self {
         let mut survey = Self::default();
         let walked = source.walk(&mut |found| {
             let stamp = FileStamp::of(&found.stat);
-            let is_idle = |was: &&Arc<Surveyed>| was.stamp == stamp && !was.used.is_open() && !was.is_sqlite;
-            if source.kind == Kind::Tree
-                && let Some(was) = self.get(found.path, survey.files.len()).filter(is_idle)
-            {
-                survey.add(source, self, found.path, (stamp, handles.use_after(&found.stat, was.used), false));
-            } else if found.kind() == FileType::RegularFile && !survey.is_index(found.path) {
-                match found.open() {
-                    Ok(file) => {
-                        let is_database = is_database(&source.folder().join(found.relative()), &file);
-                        let used = handles.use_of(&found.stat, &file);
-                        survey.add(source, self, found.path, (stamp, used, is_database));
-                    }
-                    Err(_) => survey.is_partial = true,
+            let was = self.get(found.path, survey.files.len()).filter(|_| skips_idle && source.kind == Kind::Tree);
+            match was.filter(|was| was.stamp == stamp && was.is_idle()) {
+                Some(was) => {
+                    survey.add(source, self, found.path, (stamp, handles.use_after(stamp.inode, was.used), false))
                 }
+                None => survey.examine(source, self, found, handles),
             }
             if survey.files.len() < ENTRIES_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         survey.is_partial |= walked.is_err() || survey.files.len() >= ENTRIES_MAX;
         survey
+    }
+
+    /// Opens an entry and adds it, if it is a regular file.
+    fn examine(&mut self, source: &Source, earlier: &Self, found: &Found<'_>, handles: &Handles) {
+        if found.kind() != FileType::RegularFile || self.is_index(found.path) {
+            return;
+        }
+        match found.open() {
+            Ok(file) => {
+                let is_database = is_database(&source.folder().join(found.relative()), &file);
+                let used = handles.use_of(&found.stat, &file);
+                self.add(source, earlier, found.path, (FileStamp::of(&found.stat), used, is_database));
+            }
+            Err(_) => self.is_partial = true,
+        }
     }
 
     /// Adds or replaces a file. A database must precede its side files.
@@ -116,7 +127,10 @@ impl Survey {
 
     /// Returns the same files, as if all of them were closed.
     pub fn closed(mut self) -> Self {
-        self.files.iter_mut().for_each(|file| Arc::make_mut(file).used = Use::CLOSED);
+        self.files
+            .iter_mut()
+            .filter(|file| file.used != Use::CLOSED)
+            .for_each(|file| Arc::make_mut(file).used = Use::CLOSED);
         self
     }
 
@@ -248,6 +262,10 @@ impl Survey {
 }
 
 impl Surveyed {
+    fn is_idle(&self) -> bool {
+        !self.used.is_open() && !self.is_sqlite
+    }
+
     fn may_be_checkpoint(&self) -> bool {
         !self.is_sqlite && self.used.writer != WritingProcess::Hidden
     }

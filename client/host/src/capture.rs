@@ -22,8 +22,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client_agent::host::Fingerprint;
-use cairn_client_agent::machine::{Capture, Cut, Look, OtherWriter, Print, Writer};
-use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Survey, find_writer};
+use cairn_client_agent::machine::{Capture, Cut, Look, OtherWriter, Writer};
+use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Recheck, Survey, find_writer};
 use cairn_client_files::tree::image::Index;
 use cairn_client_guard::pauser::{CurrentPauser, Pauser};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -36,6 +36,7 @@ use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
 use tokio_util::sync::CancellationToken;
 
+use crate::state::UNREADABLE;
 use cutter::{CaptureSetup, CutRequest, Cutter};
 use series::{Series, Staging};
 use side_file::SideFiles;
@@ -160,7 +161,8 @@ impl StateReader {
         lock(&self.known).launched.get_or_insert(Moment::now().since_boot());
         // The command has not mapped any file yet.
         lock(&self.known).synced_at = handles.at;
-        let surveyed = blocking(move |_| source.map(|source| Survey::of(&source, &handles).closed())).await;
+        let earlier = Arc::clone(&lock(&self.known).inspected);
+        let surveyed = blocking(move |_| source.map(|source| earlier.again(&source, &handles, false).closed())).await;
         lock(&self.known).newest = Arc::new(surveyed.ok().flatten().unwrap_or_default());
     }
 
@@ -181,19 +183,25 @@ impl StateReader {
 
     /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
     pub(super) async fn look(self: &Arc<Self>, is_for_save: bool) -> Option<Look> {
-        let print = if self.setup.state.is_blank() { None } else { self.setup.state.look().await }?;
+        if self.setup.state.is_blank() {
+            return None;
+        }
         let reader = Arc::clone(self);
-        let looked = blocking(move |_| reader.survey(print, is_for_save)).await;
-        Some(looked.ok().flatten().unwrap_or(Look::new(print, Writer::Unknown)))
+        blocking(move |_| reader.survey(is_for_save)).await.unwrap_or(Some(Look::new(UNREADABLE, Writer::Unknown)))
     }
 
-    fn survey(&self, mut print: Print, is_for_save: bool) -> Option<Look> {
-        let (source, pauser) = (self.setup.state.source()?, self.pauser.get());
+    fn survey(&self, is_for_save: bool) -> Option<Look> {
+        let pauser = self.pauser.get();
         let handles = Handles::of(&pauser.as_deref().map(Pauser::processes).unwrap_or_default());
         let is_begun = self.history().series.try_lock().ok().is_none_or(|series| series.is_begun());
         let prefers_cut = self.setup.capture != Capture::Closed && is_begun;
-        let earlier = if prefers_cut { Arc::clone(&lock(&self.known).inspected) } else { Arc::default() };
-        let survey = earlier.again(&source, &handles);
+        let earlier = Arc::clone(&lock(&self.known).inspected);
+        let mut recheck = prefers_cut.then(|| Recheck::new(&earlier));
+        let mut print =
+            self.setup.state.print(&mut |path, file| recheck.iter_mut().for_each(|it| it.add(path, file)))?;
+        let Some(source) = self.setup.state.source() else { return Some(Look::new(print, Writer::Unknown)) };
+        let rechecked = recheck.filter(|_| print != UNREADABLE).and_then(|recheck| recheck.finish(&source, &handles));
+        let survey = rechecked.unwrap_or_else(|| earlier.again(&source, &handles, prefers_cut));
         if self.setup.capture != Capture::Closed {
             let is_audit_due =
                 |cutter: MutexGuard<'_, Cutter>| cutter.read_at.is_some_and(|at| at.elapsed() >= AUDIT_INTERVAL);
@@ -262,7 +270,9 @@ impl StateReader {
         let reader = Arc::clone(self);
         let cut = blocking(move |is_cancelled| {
             let (pauser, mut paused) = (reader.pauser.get(), Duration::ZERO);
-            let request = CutRequest { setup: &reader.setup, pauser: pauser.as_deref(), pause, is_cancelled };
+            let inspected = &Arc::clone(&lock(&reader.known).inspected);
+            let request =
+                CutRequest { setup: &reader.setup, pauser: pauser.as_deref(), pause, inspected, is_cancelled };
             let taken = lock(&reader.history().cutter).cut(&request, &mut paused);
             let cut = match taken {
                 Ok(_) if is_cancelled() => Cut::Interrupted,

@@ -35,6 +35,9 @@ const ENTRIES_MAX: usize = 1_000_000;
 /// timestamps changing.
 const TICK: Duration = Duration::from_millis(50);
 
+/// The fingerprint of a state that cannot be read. Its save will report the error.
+pub(crate) const UNREADABLE: Print = Print { file: 0, content: 0, sure: false };
+
 /// The state path.
 #[derive(Clone, Debug)]
 pub struct StatePath {
@@ -200,13 +203,16 @@ impl StatePath {
 
     /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.
     pub async fn look(&self) -> Option<Print> {
-        let (path, selection) = (self.path.clone(), self.selection.clone());
-        let looked = tokio::task::spawn_blocking(move || print(&path, &selection)).await;
-        match looked.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(found) => Some(found),
+        let state = self.clone();
+        tokio::task::spawn_blocking(move || state.print(&mut |_, _| {})).await.unwrap_or(Some(UNREADABLE))
+    }
+
+    /// Works like [`StatePath::look`], and blocks. Unless the state has a selection, passes each regular file inside it to
+    /// `on_file`, with its relative path.
+    pub(crate) fn print(&self, on_file: &mut dyn FnMut(&[u8], &Metadata)) -> Option<Print> {
+        match print(&self.path, &self.selection, on_file) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            // The save will report the error.
-            Err(_) => Some(Print { file: 0, content: 0, sure: false }),
+            found => Some(found.unwrap_or(UNREADABLE)),
         }
     }
 
@@ -323,7 +329,7 @@ fn sync_content(path: &Path) -> io::Result<()> {
 }
 
 /// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.
-fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
+fn print(root: &Path, selection: &Selection, on_file: &mut dyn FnMut(&[u8], &Metadata)) -> io::Result<Print> {
     let mut hasher = blake3::Hasher::new();
     let there = fs::symlink_metadata(root)?;
     let file = number(blake3::Hasher::new().update(&there.dev().to_le_bytes()).update(&there.ino().to_le_bytes()));
@@ -341,6 +347,11 @@ fn print(root: &Path, selection: &Selection) -> io::Result<Print> {
             there => there?,
         };
         add(&mut hasher, &path, &there);
+        if let (true, Some([b'/', inside @ ..])) =
+            (there.is_file(), path.as_os_str().as_bytes().get(root.as_os_str().len()..))
+        {
+            on_file(inside, &there);
+        }
         let (seconds, nanos) = (u64::try_from(there.ctime()), u32::try_from(there.ctime_nsec()));
         newest = newest.max(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)));
         count += 1;

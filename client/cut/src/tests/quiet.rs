@@ -17,6 +17,23 @@ fn pause(world: &mut World) -> Result<Unconfirmed, Dropped> {
     world.mirror.cut_open_files(&Handles::of(&[getpid()]), NEVER)
 }
 
+fn reads_open_files_ahead(world: &mut World, inspected: &Survey) -> bool {
+    let mut handles = Handles::of(&[getpid()]);
+    handles.at += Duration::from_secs(3600);
+    world.mirror.read_open_files_ahead(&handles, inspected, NEVER).is_some()
+}
+
+#[test]
+fn reading_ahead_needs_a_scan_unless_only_open_files_have_changed() {
+    for (name, needs_scan) in [("a", false), ("b", true), ("d/new", true)] {
+        let mut world = settled();
+        let _open = open(&world.at("a")).unwrap();
+        fs::write(world.at(name), "longer").unwrap();
+        let inspected = Survey::of(world.mirror.source(), &Handles::of(&[getpid()]));
+        assert_eq!(reads_open_files_ahead(&mut world, &inspected), !needs_scan, "{name}");
+    }
+}
+
 #[test]
 fn open_file_is_saved_as_of_the_pause() {
     let mut world = settled();
@@ -63,10 +80,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
 
     #[test]
-    fn confirmed_cut_has_the_state_of_the_pause(before in changes(), after in changes()) {
+    fn confirmed_cut_has_the_state_of_the_pause(before in changes(), after in changes(), reads_ahead: bool) {
         let mut world = settled();
         let _open = open(&world.at("a")).unwrap();
         before.into_iter().for_each(|one| change(&world, one));
+        // The survey may predate the change.
+        let outdated = world.mirror.survey().clone();
+        prop_assert!(!reads_ahead || reads_open_files_ahead(&mut world, &outdated) || before.is_some());
         let (read, expected) = (pause(&mut world), world.packed());
         after.into_iter().for_each(|one| change(&world, one));
         match read.and_then(|read| world.mirror.confirm(&read, NEVER)) {

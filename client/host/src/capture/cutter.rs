@@ -107,6 +107,8 @@ pub(crate) struct CutRequest<'a> {
     /// `None` if no command is running.
     pub(crate) pauser: Option<&'a Pauser>,
     pub(crate) pause: bool,
+    /// The files at the last look.
+    pub(crate) inspected: &'a Survey,
     pub(crate) is_cancelled: &'a Limit<'a>,
 }
 
@@ -135,21 +137,15 @@ impl Cutter {
         }
         let mut mirror = match mirror {
             Some(mirror) => mirror,
-            None => new_mirror(dir, source).map_err(|error| request.explain(Dropped::Store(error), dir))?,
+            None => new_mirror(dir, source, request.inspected)
+                .map_err(|error| request.explain(Dropped::Store(error), dir))?,
         };
         if setup.has_command && request.pauser.is_none() {
             mirror.distrust_stamps();
         }
         let last = self.last.take();
         self.read_at = Some(Instant::now());
-        let mut result = request
-            .read_ahead(&mut mirror)
-            .and_then(|()| mirror.check_room().map_err(Dropped::Store))
-            .map_err(CutFailure::Scan);
-        // If the state still equals the last cut, that cut is current.
-        if result.is_ok() && last != Some(mirror.fingerprint()) {
-            result = request.cut(&mut mirror, paused);
-        }
+        let result = request.update(&mut mirror, last, paused);
         self.has_paused |= result.is_ok() && request.pause;
         let survey = mirror.survey().clone();
         self.last = result.is_ok().then(|| mirror.fingerprint());
@@ -186,6 +182,30 @@ enum CutFailure {
 impl CutRequest<'_> {
     fn handles(&self) -> Handles {
         Handles::of(&self.pauser.map(Pauser::processes).unwrap_or_default())
+    }
+
+    /// Brings a cut into the mirror, which may still have the `last` one.
+    fn update(
+        &self,
+        mirror: &mut Mirror,
+        last: Option<Fingerprint>,
+        paused: &mut Duration,
+    ) -> Result<(), CutFailure> {
+        let needs_no_scan = self.pause
+            && self.pauser.is_some()
+            && last.is_some()
+            && mirror.is_quiet()
+            && mirror
+                .read_open_files_ahead(&self.handles(), self.inspected, self.is_cancelled)
+                .is_some_and(|bytes| bytes <= AHEAD_BYTES_MAX)
+            && mirror.is_quiet()
+            && last != Some(mirror.fingerprint());
+        if !needs_no_scan {
+            self.read_ahead(mirror).map_err(CutFailure::Scan)?;
+        }
+        mirror.check_room().map_err(|error| CutFailure::Scan(Dropped::Store(error)))?;
+        // If the state still equals the last cut, that cut is current.
+        if needs_no_scan || last != Some(mirror.fingerprint()) { self.cut(mirror, paused) } else { Ok(()) }
     }
 
     fn read_ahead(&self, mirror: &mut Mirror) -> Result<(), Dropped> {
@@ -269,6 +289,6 @@ impl CutRequest<'_> {
 }
 
 /// Creates a mirror in a private file without a name in `dir`. It vanishes with this process.
-fn new_mirror(dir: &Path, source: Source) -> io::Result<Mirror> {
-    Mirror::new(source, tempfile::tempfile_in(dir)?)
+fn new_mirror(dir: &Path, source: Source, inspected: &Survey) -> io::Result<Mirror> {
+    Ok(Mirror::new(source, tempfile::tempfile_in(dir)?)?.sharing(inspected))
 }
