@@ -10,6 +10,8 @@
 //! Every keeper confirms every record, so any one of them can close the log. A log never changes its keepers and never
 //! resumes. A seal is therefore only a flag in memory, which a restart also sets.
 //!
+//! On each keeper, [one thread](Env::alone) receives a record, writes it and replies.
+//!
 //! - [`writer`]: opens a log for an agent, and passes its records on; [`keeper`]: the other end of those connections;
 //! - `appending`: writes a record here; `kept`: this node's knowledge of one log;
 //! - `settle`: has the keepers fold or close a log, for a request on any node;
