@@ -233,8 +233,9 @@ create_database() {
 }
 
 part_successor() {
-    local killed returned
+    local killed returned state_mib
     create_database
+    state_mib=$(du --summarize --block-size 1M state-n1 | cut -f 1)
     start_cluster
     start_server n1
     wait_for agent-n1 pg_isready -q
@@ -252,7 +253,7 @@ part_successor() {
     start_node n1
     start_server n1
     wait_for agent-n2 has_saves 2 agent-n2
-    "${python[@]}" saved_after_start agent-n2.log | mib=$(cairn show db | jq '.size / 1048576') row '
+    "${python[@]}" saved_after_start agent-n2.log | mib=$state_mib row '
         "PostgreSQL of \(env.mib | mib | size) \(env.FLAGS): first version after a takeover", "\(r) s", "", "≤ 20 s (5 s)"'
     "${python[@]}" started_since "$killed" agent-n2.log | row '"… from the kill to its start, lease \(env.LEASE) s", "\(r) s", "", ""'
     wait_for agent-n1 grep -q '"applied"' agent-n1.log
