@@ -32,6 +32,9 @@ impl Appending {
         if logs.lock().len() >= LOGS_MAX {
             return Err(Error::unavailable(format!("this node has reached its limit of {LOGS_MAX} commit logs")));
         }
+        if logs.get(log).is_some() {
+            return Err(Error::new(Code::Conflict, format!("this node already keeps the commit log {log}")));
+        }
         let hold = storage.keep(segment, base.version).await;
         if storage.find_copy(segment, base.version, base.digest).await.is_none() {
             return Err(Error::unavailable(format!("this node has no copy of version {}", base.version)));
@@ -39,9 +42,13 @@ impl Appending {
         let first = LogHeader { log, cluster: cluster.id(), segment, position: 0, base };
         let (part_bytes, spare) = (limits.log_part_bytes, storage.space.reserve());
         let create = move |disk: &Disk| {
-            // If the removal fails too, the next start finds the file.
-            LogWriter::create(disk, first, part_bytes, spare)
-                .inspect_err(|_| drop(disk.remove_log(LogFiles { log, parts: 1 })))
+            LogWriter::create(disk, first, part_bytes, spare).inspect_err(|error| {
+                // After a repeated request, the file belongs to the first one.
+                if error.kind() != ErrorKind::AlreadyExists {
+                    // If the removal fails too, the next start finds the file.
+                    drop(disk.remove_log(LogFiles { log, parts: 1 }));
+                }
+            })
         };
         let writer = env.on_disk(create).await.map_err(|error| refused(storage, &error))?;
         let log = logs.insert(KeptLog::new(writer.files(), first, hold, false));
