@@ -156,7 +156,7 @@ pub(super) enum Socket {
 #[async_trait]
 impl Stream for Socket {
     fn move_here(&mut self) {
-        // After a failure, the shared threads go on waiting for the socket.
+        // After a failure, the shared threads continue to wait for the socket.
         if let Ok(socket) = self.duplicate() {
             *self = socket;
         }
