@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_client_protocol::api::{Code, Error, Outcome, POLL, Progress};
 use cairn_store::digest::Digest;
 use cairn_store::id::RequestId;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::env::Env;
 
@@ -17,6 +17,8 @@ use crate::env::Env;
 const RUNNING_MAX: usize = 4096;
 /// Maximum number of finished jobs whose results are kept for retried calls.
 const ENDED_MAX: usize = 1024;
+/// Longest time for which an error that is not kept waits for the caller's next poll.
+const POLL_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// The progress of a job. The job writes it and calls read it.
 #[derive(Debug, Default)]
@@ -139,11 +141,14 @@ struct JobTable<T> {
     ended: VecDeque<RequestId>,
 }
 
+#[derive(Clone)]
 struct Job<T> {
     /// Digest of the request. A different request with the same id is refused.
     fingerprint: Digest,
     meter: Arc<Meter>,
     result: watch::Receiver<Option<Result<T, Error>>>,
+    /// Notified by each call that receives the result.
+    received: Arc<Notify>,
 }
 
 impl<T> Default for Jobs<T> {
@@ -166,11 +171,11 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (meter, mut result) = self.join_or_begin(env, id, fingerprint, begin)?;
+        let Job { meter, mut result, received, .. } = self.join_or_begin(env, id, fingerprint, begin)?;
         let waited = env.timeout(POLL, result.wait_for(Option::is_some)).await;
         match waited {
             None => Ok(meter.progress()),
-            Some(Ok(ended)) => match ended.clone() {
+            Some(Ok(ended)) => match ended.clone().inspect(|_| received.notify_one()) {
                 Some(result) => result.map(Progress::Done),
                 None => Err(Error::unavailable("the job ended without a result").unknown()),
             },
@@ -178,14 +183,13 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
         }
     }
 
-    #[expect(clippy::type_complexity, reason = "the type is used only here")]
     fn join_or_begin<F>(
         self: &Arc<Self>,
         env: &Env,
         id: RequestId,
         fingerprint: String,
         begin: impl FnOnce(Arc<Meter>) -> F,
-    ) -> Result<(Arc<Meter>, watch::Receiver<Option<Result<T, Error>>>), Error>
+    ) -> Result<Job<T>, Error>
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
@@ -196,29 +200,35 @@ impl<T: Clone + Send + Sync + 'static> Jobs<T> {
                 return Err(Error::new(Code::Conflict, "this request id was already used for a different request")
                     .hint("use a new --request-id"));
             }
-            return Ok((job.meter.clone(), job.result.clone()));
+            return Ok(job.clone());
         }
         if known.jobs.len() - known.ended.len() >= RUNNING_MAX {
             let message = format!("this node has reached its limit of {RUNNING_MAX} concurrent requests");
             return Err(Error::unavailable(message).hint("try again later"));
         }
         let (sender, result) = watch::channel(None);
-        let meter = Arc::new(Meter::default());
-        known.jobs.insert(id, Job { fingerprint, meter: meter.clone(), result: result.clone() });
+        let job = Job { fingerprint, meter: Arc::default(), result, received: Arc::default() };
+        known.jobs.insert(id, job.clone());
         drop(known);
         let mut end = End { jobs: self.clone(), id, retry: true };
         // Boxed, or the task would hold it twice.
-        let work = Box::pin(begin(meter.clone()));
+        let work = Box::pin(begin(job.meter.clone()));
+        let (timer, received) = (env.clone(), job.received.clone());
         env.spawn(async move {
             let ended = work.await;
             // A retry may resolve an unknown outcome. For a save with an unusable file, the cluster knows whether the
             // save is settled, which is more reliable than a cached error about a file that may have been replaced.
             let may_retry = |e: &Error| e.retryable || e.code == Code::Invalid || e.outcome == Outcome::Unknown;
             end.retry = ended.as_ref().is_err_and(may_retry);
+            // A second run would report that the request was refused before, and no longer why.
+            let must_be_received = end.retry && ended.as_ref().is_err_and(|error| !error.retryable);
             sender.send_replace(Some(ended));
+            if must_be_received {
+                timer.timeout(POLL_GAP_MAX, received.notified()).await;
+            }
             drop(end);
         });
-        Ok((meter, result))
+        Ok(job)
     }
 
     /// Keeps the result of a finished job, or forgets the job if `retry` is set so that the request can run again.
@@ -323,6 +333,22 @@ mod tests {
             assert_eq!(jobs.run(&env, id(1), "save".into(), &mut begin).await, Ok(Progress::Done(7)));
         }
         assert_eq!(begun.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_between_two_polls_reaches_the_second() {
+        let folder = tempfile::tempdir().unwrap();
+        let (env, jobs) = (env(folder.path()), Arc::new(Jobs::<u32>::default()));
+        let refuse = |_| {
+            let clock = env.clock.clone();
+            async move {
+                clock.sleep(POLL + POLL_GAP_MAX / 4).await;
+                Err(Error::new(Code::Invalid, "no file"))
+            }
+        };
+        assert!(matches!(jobs.run(&env, id(1), "save".into(), refuse).await, Ok(Progress::Running { .. })));
+        env.clock.sleep(POLL_GAP_MAX / 2).await;
+        assert_eq!(jobs.run(&env, id(1), "save".into(), refuse).await.map_err(|e| e.code), Err(Code::Invalid));
     }
 
     #[tokio::test]
