@@ -4,6 +4,7 @@
 //! bytes of the ranges travel separately, in order and without gaps, as the patch's *data*.
 
 mod merge;
+mod trim;
 
 use std::ops::Range;
 

@@ -1,6 +1,7 @@
 //! The agent's end of a [commit log](cairn_client_protocol::wire::commit_log).
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
@@ -9,6 +10,7 @@ use cairn_client_protocol::introduction::{First, Introduction};
 use cairn_client_protocol::wire;
 use cairn_client_protocol::wire::WireError;
 use cairn_client_protocol::wire::commit_log::{LogRecord, LogReply, OpenLog};
+use cairn_store::disk::{decode_patch_file, encode_patch_file};
 use cairn_store::level::Level;
 use cairn_store::segment::Version;
 use tokio::io::BufReader;
@@ -17,10 +19,15 @@ use tokio::time::timeout;
 use crate::connection::Client;
 use crate::connection::dial::{CONNECT_MAX, Stream, dial_as, unreached};
 
+/// Size of the largest patch file with which the next one is compared, in bytes.
+const PREVIOUS_BYTES_MAX: usize = 1 << 20;
+
 /// The connection of an open log. Dropping it seals the log.
 pub struct Appender {
     stream: BufReader<Box<dyn Stream>>,
     timeout: Duration,
+    /// The patch file of the last record, unless it is large.
+    previous: Option<Arc<[u8]>>,
 }
 
 impl Appender {
@@ -39,7 +46,7 @@ impl Appender {
                         wire::receive(&mut stream).await
                     };
                     reply_within(client.timeout(), exchange).await?;
-                    return Ok(Self { stream: BufReader::new(stream), timeout: client.timeout() });
+                    return Ok(Self { stream: BufReader::new(stream), timeout: client.timeout(), previous: None });
                 }
                 Err(error) => failures.push((endpoint.as_str(), error)),
             }
@@ -49,9 +56,19 @@ impl Appender {
 
     /// Waits until every keeper has the patch durably. Also returns a recent version, which need not contain it. After an
     /// error, the close of the log may or may not include the patch.
-    pub async fn append(mut self, patch_file: &[u8]) -> Result<(Self, Version), Error> {
-        let exchange = async { LogRecord::new(patch_file)?.exchange(&mut self.stream).await };
-        reply_within(self.timeout, exchange).await.map(|version| (self, version))
+    pub async fn append(mut self, patch_file: Arc<[u8]>) -> Result<(Self, Version), Error> {
+        let limit = self.timeout;
+        let exchange = async {
+            let record = LogRecord::new(&self.trim(&patch_file)?)?;
+            self.previous = Some(patch_file).filter(|file| file.len() <= PREVIOUS_BYTES_MAX);
+            record.exchange(&mut self.stream).await
+        };
+        reply_within(limit, exchange).await.map(|version| (self, version))
+    }
+
+    fn trim(&self, patch_file: &[u8]) -> io::Result<Vec<u8>> {
+        let previous = self.previous.as_deref().map(decode_patch_file).transpose()?;
+        encode_patch_file(&decode_patch_file(patch_file)?.trimmed(previous.as_ref()).map_err(io::Error::other)?)
     }
 }
 

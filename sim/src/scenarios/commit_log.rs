@@ -133,7 +133,8 @@ impl<'a> Round<'a> {
         while !self.is_stopping.get() {
             let at = self.confirmed.get() as u64;
             let patch = Patch::checked(SIZE as u64, vec![Edit::data(at..at + 1)])?;
-            let Ok((next, _)) = appender.append(&encode_patch_file(&DataPatch { patch, data: vec![&[1]] })?).await
+            let Ok((next, _)) =
+                appender.append(encode_patch_file(&DataPatch { patch, data: vec![&[1]] })?.into()).await
             else {
                 break;
             };

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use rangemap::{RangeMap, RangeSet};
+use rangemap::RangeMap;
 
-use super::{Edit, InvalidPatch, PAGE_BYTES, Patch};
+use super::{Edit, InvalidPatch, Patch};
 
 /// A patch, and the data of each edit that is no hole.
 #[derive(Clone, Debug)]
@@ -21,21 +21,7 @@ impl<'a> DataPatch<'a> {
         let slices = patch.data().map(|bytes| data.split_off(..usize::try_from(bytes.end - bytes.start).ok()?));
         Some(Self { data: slices.collect::<Option<_>>()?, patch })
     }
-
-    /// Returns the same change, with holes in place of long runs of zeros.
-    pub fn without_zeros(&self) -> Result<Self, InvalidPatch> {
-        let mut holes = RangeSet::new();
-        for (bytes, data) in self.patch.data().zip(&self.data) {
-            let runs = bytes.step_by(ZEROS.len()).zip(data.chunks(ZEROS.len())).filter(|(_, run)| **run == ZEROS);
-            holes.extend(runs.map(|(at, run)| at..at + run.len() as u64));
-        }
-        let patch = Patch::checked(self.patch.size, holes.into_iter().map(Edit::hole).collect())?;
-        merge(&[self.clone(), Self { patch, data: Vec::new() }])
-    }
 }
-
-/// The shortest run of zeros that becomes a hole.
-static ZEROS: [u8; 16 * PAGE_BYTES] = [0; 16 * PAGE_BYTES];
 
 /// Returns the patch that has the effect of all `patches` in their order.
 pub fn merge<'a>(patches: &[DataPatch<'a>]) -> Result<DataPatch<'a>, InvalidPatch> {
@@ -62,14 +48,14 @@ pub fn merge<'a>(patches: &[DataPatch<'a>]) -> Result<DataPatch<'a>, InvalidPatc
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
     use crate::patch::PatchBuilder;
 
-    fn applied(DataPatch { patch, data }: &DataPatch<'_>, parent: &[u8]) -> Vec<u8> {
+    pub(crate) fn applied(DataPatch { patch, data }: &DataPatch<'_>, parent: &[u8]) -> Vec<u8> {
         let mut bytes = parent.to_vec();
         bytes.resize(usize::try_from(patch.size).unwrap(), 0);
         patch.apply(0, &mut bytes, &mut data.concat().as_slice()).unwrap();
@@ -95,15 +81,5 @@ mod tests {
                 prop_assert_eq!(&applied(&merged, version), versions.last().unwrap());
             }
         }
-    }
-
-    #[test]
-    fn long_run_of_zeros_becomes_a_hole() {
-        let data = [&ZEROS[..], &ZEROS[..], &[0, 7]].concat();
-        let size = data.len() as u64;
-        let full = DataPatch::new(Patch::checked(size, vec![Edit::data(0..size)]).unwrap(), &data).unwrap();
-        let sparse = full.without_zeros().unwrap();
-        assert_eq!(sparse.data, [[0, 7]]);
-        assert_eq!(applied(&sparse, &vec![1; data.len()]), data);
     }
 }

@@ -109,7 +109,7 @@ impl<'a, H: Host> Logs<'a, H> {
             self.appender.set(Some(appender));
             return Ok(Some(Appended { new: None }));
         }
-        match appender.append(&record).await {
+        match appender.append(record).await {
             Ok((appender, version)) => {
                 let new = Some((version, staged.size()));
                 host.set_appended(staged).await;

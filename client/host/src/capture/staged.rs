@@ -12,7 +12,7 @@ use cairn_client_requests::spool::{SpoolFile, Spooled};
 use cairn_store::attributes::Attributes;
 use cairn_store::commit_log::RECORD_BYTES_MAX;
 use cairn_store::digest::Digest;
-use cairn_store::disk::{decode_patch_file, encode_patch_file, open_regular};
+use cairn_store::disk::open_regular;
 use cairn_store::segment::Kind;
 use tokio::task::spawn_blocking;
 
@@ -103,8 +103,7 @@ impl StagedState for Staged {
             let length = Some(file.metadata().ok()?.len()).filter(|length| *length <= RECORD_BYTES_MAX)?;
             let mut bytes = vec![0; usize::try_from(length).ok()?];
             file.read_exact(&mut bytes).ok()?;
-            // PostgreSQL fills each new file of its log with zeros.
-            Some(encode_patch_file(&decode_patch_file(&bytes).ok()?.without_zeros().ok()?).ok()?.into())
+            Some(bytes.into())
         });
         read.await.ok()?
     }
