@@ -9,13 +9,14 @@
 //! - [`Site`]: the agent of one machine. A scenario can kill it, suspend it for a given time, or ask it to exit;
 //! - `host`: the driver's `Host`; `capture`: its copies and cuts; `guard`: stops the application as R5 requires;
 //! - `application`: writes its state in one of several modes, and crashes, hangs or exits; `content`: that state;
-//! - `mount`: the fsyncs of `--sync`, and the check that none is lost;
+//! - `mount`: the fsyncs of `--sync`, and the check that none is lost; `commit_log`: their records;
 //! - `operator`: moves the application, rolls it back, and sets its rules;
 //! - `ledger`: records what the agents did and reported, and checks it; `ages`: the same for their unsaved ages.
 
 mod ages;
 mod application;
 mod capture;
+mod commit_log;
 mod content;
 mod deployment;
 mod guard;

@@ -30,7 +30,7 @@ use super::machine::{Action, Cut, Ended, Event, Look, Machine, Mark, Note, Other
 pub type StuckCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Everything that an agent needs apart from the cluster.
-pub trait Host: Processes + StateFiles + StateCapture + StateMount {
+pub trait Host: Processes + StateFiles + StateCapture + StateMount + StateLog {
     /// The machine's clock.
     type Clock: Clock;
 
@@ -270,13 +270,6 @@ pub trait StateCapture {
     /// Saves a staged state through the node of `client`.
     async fn save(&self, client: &Client, options: SaveOptions<Self::Staged>) -> Result<SaveOutcome, Fault>;
 
-    /// Records that a commit log has confirmed this cut. The next patch follows it, and still names the same parent.
-    async fn set_appended(&self, staged: Self::Staged);
-
-    /// Records that a commit log has ended. The next patch applies to the version with this digest, which has the last
-    /// confirmed cut or the one after it. With `None`, the newest version's content is unknown.
-    async fn set_folded(&self, head: Option<Digest>);
-
     /// Records that the files of the last look or cut are those of the newest version. Open files count only if they
     /// `are_in_use`: a version with half a checkpoint must not end the wait for later ones.
     fn set_saved(&self, are_in_use: bool);
@@ -297,7 +290,10 @@ pub trait StateMount {
     /// to the cluster instead of the disk, so the files may lack acknowledged writes after a power failure. A state
     /// of which the disk has lost a write is volatile too.
     fn is_volatile(&self) -> bool;
+}
 
+/// The fsyncs that wait on that file system with `--sync`.
+pub trait WaitingFsyncs {
     /// Waits until an fsync of the command is waiting. Cancel-safe.
     async fn until_fsync(&self);
 
@@ -306,6 +302,46 @@ pub trait StateMount {
 
     /// Lets the first `count` fsyncs succeed.
     fn complete_fsyncs(&self, count: u64);
+}
+
+/// The state as the subject of a commit log.
+pub trait StateLog: WaitingFsyncs {
+    /// The state as the log's thread sees it.
+    type Cuts: LogCuts;
+
+    /// Runs `work` on the log's thread, which may block and waits for its own sockets. A connection that `work` opens is
+    /// usable only in later calls, and only until one of them fails or is cancelled.
+    async fn on_log_thread<T: Send + 'static>(
+        &self,
+        work: impl AsyncFnOnce(&Self::Cuts) -> T + Send + 'static,
+    ) -> Result<T, Fault>;
+
+    /// Records that a commit log has ended. The next patch applies to the version with this digest, which has the last
+    /// confirmed cut or the one after it. With `None`, the newest version's content is unknown.
+    async fn set_folded(&self, head: Option<Digest>);
+}
+
+/// The source of a commit log's records. Its plain methods may block.
+pub trait LogCuts: WaitingFsyncs {
+    /// Identifies a cut.
+    type Id;
+
+    /// Takes a cut. Returns `None` unless it is a patch that names `parent` and fits into a record.
+    fn take_cut(&self, parent: Digest) -> Result<Option<LogCut<Self::Id>>, Fault>;
+
+    /// Records that the log has confirmed a cut. The next patch follows it, and still names `parent`.
+    fn set_appended(&self, cut: Self::Id, parent: Digest);
+}
+
+/// A cut for a commit log.
+#[derive(Debug)]
+pub struct LogCut<Id> {
+    /// Its id.
+    pub id: Id,
+    /// The size of the state, in bytes.
+    pub size: u64,
+    /// `None` if nothing has changed.
+    pub patch_file: Option<Arc<[u8]>>,
 }
 
 /// The bytes of the next version.
@@ -318,9 +354,6 @@ pub trait StagedState {
 
     /// Returns the attributes of a single file.
     fn attributes(&self) -> Option<&Attributes>;
-
-    /// Returns their patch file, if they are a patch that names `parent` and fits into a record of a commit log.
-    async fn record(&self, parent: Digest) -> Option<Arc<[u8]>>;
 
     /// Returns their digest, or `None` if it is unknown.
     async fn digest(&self) -> Option<Digest>;

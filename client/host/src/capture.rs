@@ -3,10 +3,12 @@
 //! - `method`: the interface through which the host takes cuts, with or without a mount;
 //! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
 //! - `mounted`: takes the cuts of `--capture mount` and `--sync` instead; `staged`: a version that is ready to be saved;
+//! - `log_thread`: takes those of a commit log, and sends them;
 //! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
 
 pub(crate) mod copy;
 pub(crate) mod cutter;
+pub(crate) mod log_thread;
 pub(crate) mod method;
 mod mounted;
 mod series;
@@ -340,13 +342,6 @@ impl StateReader {
         let result = saved.as_ref().map(|outcome| outcome.saved.digest).map_err(Fault::clone);
         self.with_series(move |series| series.record(number, &result)).await;
         saved.inspect(|outcome| self.warn(&outcome.warnings))
-    }
-
-    /// Records that a commit log has confirmed a patch.
-    pub(super) async fn set_appended(self: &Arc<Self>, Staged { parent, number, .. }: Staged) {
-        if let Some(parent) = parent {
-            self.with_series(move |series| series.record(number, &Ok(parent))).await;
-        }
     }
 
     /// Records the last version of a commit log.

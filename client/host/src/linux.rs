@@ -34,6 +34,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::capture::cutter::CaptureSetup;
+use super::capture::log_thread::LogThread;
 use super::capture::method::{self, CaptureMethod, Context};
 use super::capture::{StateReader, side_file};
 use super::damage::Damage;
@@ -136,6 +137,7 @@ pub async fn run_agent(
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
         context,
         method,
+        log_thread: Cell::default(),
         volatile: VolatileMarker::new(&state),
         damage,
         staging,
@@ -178,6 +180,8 @@ struct LinuxHost<'a, W> {
     owner: Owner,
     context: Arc<Context>,
     method: Arc<dyn CaptureMethod>,
+    /// `None` while it works, and before the first commit log.
+    log_thread: Cell<Option<LogThread>>,
     volatile: VolatileMarker,
     damage: Damage,
     workload: W,

@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::upgrade::ShowLevel;
 use cairn_client_protocol::introduction::{First, Introduction};
 use cairn_client_protocol::wire;
 use cairn_client_protocol::wire::WireError;
 use cairn_client_protocol::wire::commit_log::{LogRecord, LogReply, OpenLog};
 use cairn_store::disk::{decode_patch_file, encode_patch_file};
-use cairn_store::level::Level;
 use cairn_store::segment::Version;
 use tokio::io::BufReader;
 use tokio::time::timeout;
@@ -33,9 +31,6 @@ pub struct Appender {
 impl Appender {
     /// Opens a log on the node of `client`. After an error, the log may be open, and the next save closes it.
     pub async fn open(client: &Client, request: &OpenLog) -> Result<Self, Error> {
-        if client.send(&ShowLevel {}).await? < Level::COMMIT_LOGS {
-            return Err(Error::unavailable("the cluster's upgrade is not finished"));
-        }
         let first = First::Introduction(Introduction::appender());
         let mut failures = Vec::new();
         for endpoint in client.endpoints() {

@@ -10,8 +10,7 @@ use cairn_client_protocol::api::Error;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::attributes::Attributes;
 use cairn_store::digest::Digest;
-use cairn_store::disk::{Ticket, encode_patch_file};
-use cairn_store::patch::{DataPatch, Edit, PatchBuilder};
+use cairn_store::disk::Ticket;
 use cairn_store::segment::Kind;
 use tokio::time::sleep;
 
@@ -71,11 +70,7 @@ pub(super) struct Spooled {
     pub(super) file: String,
     pub(super) bytes: Arc<[u8]>,
     attributes: Option<Attributes>,
-    pub(super) parent: Option<Parent>,
 }
-
-/// The digest of the last saved version, and the bytes of the last cut that was saved or appended.
-pub(super) type Parent = (Digest, Arc<[u8]>);
 
 impl Spooled {
     pub(super) fn write(site: &Rc<Site>, bytes: Vec<u8>) -> Result<Self, Fault> {
@@ -85,7 +80,7 @@ impl Spooled {
         }
         site.ledger.staged(Digest::of(&bytes), site.behaviour.read(&bytes));
         let attributes = Attributes::try_from(String::from("mode=600")).ok();
-        let spooled = Self { site: site.clone(), file, bytes: bytes.into(), attributes, parent: None };
+        let spooled = Self { site: site.clone(), file, bytes: bytes.into(), attributes };
         let written = disk.write_spool_unsynced(&spooled.file, &spooled.bytes);
         written.map_err(|error| Error::unavailable(error.to_string()))?;
         Ok(spooled)
@@ -106,19 +101,7 @@ impl StagedState for Spooled {
     }
 
     async fn digest(&self) -> Option<Digest> {
-        let unchanged = self.parent.as_ref().filter(|(_, confirmed)| *confirmed == self.bytes);
-        Some(unchanged.map_or_else(|| Digest::of(&self.bytes), |(digest, _)| *digest))
-    }
-
-    async fn record(&self, parent: Digest) -> Option<Arc<[u8]>> {
-        // A state that has returned to the parent's bytes would pass for unchanged.
-        let (_, confirmed) = self.parent.as_ref().filter(|(digest, confirmed)| {
-            *digest == parent && (*confirmed == self.bytes || Digest::of(&self.bytes) != parent)
-        })?;
-        let same = confirmed.iter().zip(self.bytes.iter()).take_while(|(old, new)| old == new).count();
-        let mut patch = PatchBuilder::new(self.size(), 1);
-        patch.push(Edit::data(same as u64..self.size()));
-        Some(encode_patch_file(&DataPatch::new(patch.finish(), self.bytes.get(same..)?)?).ok()?.into())
+        Some(Digest::of(&self.bytes))
     }
 }
 

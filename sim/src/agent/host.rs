@@ -25,6 +25,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use super::capture::{self, Spooled};
+use super::commit_log::Parent;
 use super::guard::Guard;
 use super::home::STATE;
 use super::site::{BootClock, Site, SpoolSpace};
@@ -42,7 +43,7 @@ pub(super) struct SimHost {
     node: NodeName,
     /// The bytes of the cut that was just taken.
     cut: RefCell<Option<Vec<u8>>>,
-    parent: RefCell<Option<capture::Parent>>,
+    pub(super) parent: RefCell<Option<Parent>>,
     /// Whether the agent is going back to an older version.
     is_going_back: Cell<bool>,
     /// Whether the state had a writer at its last inspection.
@@ -328,9 +329,7 @@ impl StateCapture for SimHost {
         if !self.is_mounted.get() {
             self.site.home.sync();
         }
-        let mut staged = Spooled::write(&self.site, bytes)?;
-        staged.parent.clone_from(&self.parent.borrow());
-        Ok(staged)
+        Spooled::write(&self.site, bytes)
     }
 
     async fn stage_copy(&self, may_be_open: bool) -> Result<Spooled, Fault> {
@@ -362,14 +361,6 @@ impl StateCapture for SimHost {
             .save_from_memory(options)
             .await
             .inspect(|outcome| drop(self.parent.replace(Some((outcome.saved.digest, bytes)))))
-    }
-
-    async fn set_appended(&self, staged: Spooled) {
-        self.parent.replace(staged.parent.as_ref().map(|(digest, _)| (*digest, staged.bytes.clone())));
-    }
-
-    async fn set_folded(&self, _head: Option<Digest>) {
-        self.parent.take();
     }
 
     fn set_saved(&self, _are_in_use: bool) {}

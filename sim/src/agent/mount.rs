@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use cairn_client_agent::host::StateMount;
+use cairn_client_agent::host::{StateMount, WaitingFsyncs};
 use cairn_client_protocol::fault::Fault;
 use tokio::sync::watch;
 
@@ -89,7 +89,9 @@ impl StateMount for SimHost {
     fn is_volatile(&self) -> bool {
         self.site.home.is_volatile()
     }
+}
 
+impl WaitingFsyncs for SimHost {
     async fn until_fsync(&self) {
         let Fsyncs { arrived, answered } = &self.site.fsyncs;
         // The site outlives its host, so the wait cannot fail.

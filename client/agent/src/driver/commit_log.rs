@@ -6,21 +6,29 @@
 //!
 //! A log always starts from a version that the agent has just saved. That save has chosen the holders and the labels.
 
+mod feed;
+
 use std::cell::Cell;
 use std::time::Duration;
 
 use cairn_client_protocol::api::agent::{CloseLog, ClosedLog};
+use cairn_client_protocol::api::upgrade::ShowLevel;
 use cairn_client_protocol::api::{Error, SegmentDetail};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::wire::commit_log::OpenLog;
 use cairn_client_requests::commit_log::Appender;
 use cairn_store::digest::Digest;
+use cairn_store::level::Level;
 use cairn_store::segment::{Epoch, Version};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::agent::{Agent, AgentConfig};
-use crate::host::{Host, StagedState};
+use crate::host::Host;
+use feed::Feed;
+
+pub(super) use feed::Appended;
 
 /// Longest time between two fsyncs for which a log pays.
 const BUSY_WITHIN: Duration = Duration::from_secs(1);
@@ -30,30 +38,24 @@ const OPEN_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration
 /// The logs of one agent. The saver's lock serialises the asynchronous methods, and all of them can be cancelled.
 pub(super) struct Logs<'a, H> {
     agent: &'a Agent<'a, H>,
-    /// The parent that the host's patches name, from the opening of a log until its close.
-    parent: Cell<Option<Digest>>,
+    /// Whether a log has been opened, and not yet closed.
+    is_open: Cell<bool>,
     /// `None` during an append, and once the log is sealed.
-    appender: Cell<Option<Appender>>,
-    /// Whether the log must take no further record.
-    is_sealed: Cell<bool>,
+    feed: Cell<Option<Feed>>,
+    /// Dropping this stops the feed, wherever it is.
+    seal: Cell<Option<watch::Sender<()>>>,
     /// The version that was last saved for an fsync, and the time of that save.
     saved: Cell<Option<(Version, Digest, Instant)>>,
     next_attempt: Cell<(Instant, Backoff)>,
-}
-
-/// A cut that is in the log.
-pub(super) struct Appended {
-    /// A recent version of the log, and the size of the state. `None` if the cut has no changes.
-    pub(super) new: Option<(Version, u64)>,
 }
 
 impl<'a, H: Host> Logs<'a, H> {
     pub(super) fn new(agent: &'a Agent<'a, H>) -> Self {
         Self {
             agent,
-            parent: Cell::default(),
-            appender: Cell::default(),
-            is_sealed: Cell::default(),
+            is_open: Cell::default(),
+            feed: Cell::default(),
+            seal: Cell::default(),
             saved: Cell::default(),
             next_attempt: Cell::new((Instant::now(), OPEN_BACKOFF)),
         }
@@ -61,7 +63,7 @@ impl<'a, H: Host> Logs<'a, H> {
 
     /// Returns whether the nodes may make versions of this agent's records.
     pub(super) fn is_open(&self) -> bool {
-        self.parent.get().is_some()
+        self.is_open.get()
     }
 
     /// Records a version from which a log can start.
@@ -80,16 +82,12 @@ impl<'a, H: Host> Logs<'a, H> {
             return;
         }
         let fewest = if terms.may_degrade { 1 } else { needed };
-        self.is_sealed.set(false);
-        match Appender::open(
-            &self.agent.client,
-            &OpenLog { name: name.clone(), epoch, head, others: fewest..=needed },
-        )
-        .await
-        {
+        let (seal, unsealed) = watch::channel(());
+        self.seal.set(Some(seal));
+        match self.open(OpenLog { name: name.clone(), epoch, head, others: fewest..=needed }).await {
             Ok(appender) => {
-                self.parent.set(Some(digest));
-                self.appender.set(Some(appender));
+                self.is_open.set(true);
+                self.feed.set(Some(Feed::new(appender, digest, unsealed)));
                 backoff = OPEN_BACKOFF;
             }
             Err(error) => tracing::debug!(%error, "cannot open a commit log"),
@@ -97,37 +95,29 @@ impl<'a, H: Host> Logs<'a, H> {
         self.next_attempt.set((Instant::now() + backoff.next_delay(), backoff));
     }
 
-    /// Takes a cut and appends it. Returns `None` if it needs a save instead.
-    pub(super) async fn append(&self) -> Result<Option<Appended>, Fault> {
-        let Agent { host, client, .. } = self.agent;
-        let appender = self.appender.take().filter(|_| !self.is_sealed.get());
-        let Some((appender, parent)) = appender.zip(self.parent.get()) else { return Ok(None) };
-        let staged = host.stage_cut(client).await?;
-        // After the end of a run, the host may have compared the cut with another version.
-        let Some(record) = staged.record(parent).await.filter(|_| !self.is_sealed.get()) else { return Ok(None) };
-        if staged.digest().await == Some(parent) {
-            self.appender.set(Some(appender));
-            return Ok(Some(Appended { new: None }));
+    async fn open(&self, request: OpenLog) -> Result<Appender, Fault> {
+        let client = self.agent.client.clone();
+        if client.send(&ShowLevel {}).await? < Level::COMMIT_LOGS {
+            return Err(Error::unavailable("the cluster's upgrade is not finished").into());
         }
-        match appender.append(record).await {
-            Ok((appender, version)) => {
-                let new = Some((version, staged.size()));
-                host.set_appended(staged).await;
-                self.appender.set(Some(appender));
-                Ok(Some(Appended { new }))
-            }
-            Err(error) => {
-                tracing::debug!(%error, "the commit log has ended");
-                Ok(None)
-            }
-        }
+        Ok(self.agent.host.on_log_thread(async move |_| Appender::open(&client, &request).await).await??)
+    }
+
+    /// Appends a cut, and another one for each fsync that arrives within `span`. The fsyncs succeed. Returns `None` if a
+    /// cut needs a save instead.
+    pub(super) async fn append(&self, span: Duration) -> Result<Option<Appended>, Fault> {
+        let Some(feed) = self.feed.take() else { return Ok(None) };
+        let (feed, appended) =
+            self.agent.host.on_log_thread(async move |cuts| feed.run(cuts, span).await).await??.unzip();
+        self.feed.set(feed.filter(|feed| !feed.is_sealed()));
+        Ok(appended)
     }
 
     /// Lets the nodes close the log.
     pub(super) fn seal(&self) {
-        self.is_sealed.set(true);
+        self.seal.take();
         self.saved.take();
-        self.appender.take();
+        self.feed.take();
     }
 
     /// Waits until the log is closed, and returns the segment. Returns `None` if there was no log.
@@ -148,7 +138,7 @@ impl<'a, H: Host> Logs<'a, H> {
         self.seal();
         if self.is_open() {
             self.agent.host.set_folded(head).await;
-            self.parent.take();
+            self.is_open.set(false);
         }
     }
 }

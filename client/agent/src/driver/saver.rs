@@ -30,6 +30,8 @@ use crate::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
 const TRIES: u32 = 4;
 /// Longest time for which an inspection waits for the newest version's number. The next inspection asks again.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which the log's thread serves fsyncs without the driver. A periodic save waits meanwhile.
+const APPEND_SPAN: Duration = Duration::from_millis(50);
 
 /// The newest version, as far as the agent knows.
 #[derive(Clone, Debug, Default)]
@@ -183,7 +185,7 @@ impl<'a, H: Host> Saver<'a, H> {
 
     async fn save_version(&self, save: SaveOrder) -> Result<Event, Unsaved> {
         let mut newest = self.newest.lock().await;
-        let Some(Appended { new }) = self.try_append(save, &mut newest).await? else {
+        let Some(Appended { new }) = self.try_append(save, Duration::ZERO, &mut newest).await? else {
             return self.try_save(save, &mut newest).await;
         };
         // A look-up waits for a fold, and the fsyncs must not.
@@ -197,12 +199,17 @@ impl<'a, H: Host> Saver<'a, H> {
         })
     }
 
-    /// Appends a cut to the commit log. If that is impossible, closes the log and returns `None`.
-    async fn try_append(&self, save: SaveOrder, newest: &mut Newest) -> Result<Option<Appended>, Unsaved> {
+    /// Works like [`Logs::append`]. If that is impossible, closes the log and returns `None`.
+    async fn try_append(
+        &self,
+        save: SaveOrder,
+        span: Duration,
+        newest: &mut Newest,
+    ) -> Result<Option<Appended>, Unsaved> {
         let is_plain = save.live && save.cut && save.origin == Origin::Synced && save.ack.is_none();
         if is_plain
             && self.agent.deputy.borrow().is_none()
-            && let Some(appended) = self.logs.append().await.map_err(Unsaved::Failed)?
+            && let Some(appended) = self.logs.append(span).await.map_err(Unsaved::Failed)?
         {
             newest.version = newest.version.max(appended.new.map(|(version, _)| version));
             return Ok(Some(appended));
@@ -218,11 +225,13 @@ impl<'a, H: Host> Saver<'a, H> {
     pub(super) async fn commit_fsyncs(&self, epoch: Epoch) -> Result<Version, Unsaved> {
         let mut newest = self.newest.lock().await;
         self.logs.open_if_busy(epoch).await;
-        let before_cut = self.agent.host.fsyncs();
         let save =
             SaveOrder { epoch, ack: None, cut: true, origin: Origin::Synced, writer: Writer::Open, live: true };
-        if self.try_append(save, &mut newest).await?.is_none()
-            && let Event::Saved { version, new: Some(_), .. } = self.try_save(save, &mut newest).await?
+        if self.try_append(save, APPEND_SPAN, &mut newest).await?.is_some() {
+            return Ok(newest.version.unwrap_or_default());
+        }
+        let before_cut = self.agent.host.fsyncs();
+        if let Event::Saved { version, new: Some(_), .. } = self.try_save(save, &mut newest).await?
             && let Some(digest) =
                 newest.digest.filter(|_| is_synced_in(&newest.labels, epoch) && self.agent.deputy.borrow().is_none())
         {

@@ -8,6 +8,7 @@ mod mirror;
 mod mount;
 
 use std::future::pending;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
 
+use super::log_thread::LogThread;
 use super::staged::Staged;
 use crate::sync_habit::Totals;
 use mirror::ByMirror;
@@ -62,6 +64,11 @@ pub(crate) trait CaptureMethod: Send + Sync {
     /// Returns the fsyncs that wait for a save. `None` without `--sync`.
     fn fsyncs(&self) -> Option<&Fsyncs> {
         None
+    }
+
+    /// Starts a thread for commit logs. Fails without `--sync`.
+    fn start_log_thread(&self) -> io::Result<LogThread> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Returns the numbers of the command's operations. `None` without `--sync`.

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_client_agent::host::LogCut;
 use cairn_client_agent::machine::{Capture, Cut, Look, Open, Print, Writer};
 use cairn_client_cut::{Limit, Listing, Source, Tracker};
 use cairn_client_files::tree::open_root;
@@ -24,6 +25,7 @@ use cairn_client_requests::connection::Client;
 use cairn_client_requests::deliver::DeliveredVersion;
 use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
+use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
 
 use super::cutter::Uncut;
@@ -253,28 +255,57 @@ impl MountedState {
         let (state, _saving) = (Arc::clone(self), self.begin_save());
         let staged = blocking(move |is_cancelled| {
             state.audit_if_unwatched();
-            let (mut cuts, path) = (lock(&state.cuts), state.reader.setup.state.path());
+            let mut cuts = lock(&state.cuts);
             let staged = match cuts.taken.take() {
                 Some(staged) => staged,
                 None => {
                     state.find_parent(&mut cuts, newest, is_cancelled).and_then(|()| state.take_cut(&mut cuts))?
                 }
             };
-            if matches!(staged.content, Content::Spooled(_)) {
-                state
-                    .tracker
-                    .finish_copy(&|| state.must_stop(is_cancelled))
-                    .map_err(|error| FileFault::new("copy", path, &error))?;
-            }
-            let is_volatile = state.fsyncs.is_some() && state.active().is_some();
-            if let Some(listing) = cuts.listing.as_mut() {
-                let checked = if is_volatile { listing.check_writes() } else { listing.sync() };
-                checked.map_err(|error| state.reader.setup.damage.report(&error))?;
-            }
-            state.reader.warn(&staged.warnings);
-            Ok(staged)
+            state.finish_cut(&mut cuts, staged, is_cancelled)
         });
         staged.await?
+    }
+
+    /// Takes a cut for a commit log, as the driver's trait `LogCuts` describes. Blocks.
+    pub(super) fn cut_for_log(&self, parent: Digest, is_cancelled: &Limit<'_>) -> Result<Option<LogCut<u64>>, Fault> {
+        let _saving = self.begin_save();
+        self.audit_if_unwatched();
+        let mut cuts = lock(&self.cuts);
+        if is_cancelled() || cuts.needs_comparison || !lock(&self.reader.history().series).has_parent(parent) {
+            return Ok(None);
+        }
+        let staged = self.take_cut(&mut cuts).and_then(|staged| self.finish_cut(&mut cuts, staged, is_cancelled));
+        drop(cuts);
+        self.reader.setup.damage.check()?;
+        let Staged { content, size, parent: named, is_unchanged, number, .. } = staged?;
+        let Some(id) = number.filter(|_| named == Some(parent)) else { return Ok(None) };
+        Ok(content.into_record().map(|file| LogCut { id, size, patch_file: (!is_unchanged).then_some(file) }))
+    }
+
+    /// Records that the log has confirmed the cut with this number. Blocks.
+    pub(super) fn set_appended(&self, number: u64, parent: Digest) {
+        let history = self.reader.history();
+        let mut series = lock(&history.series);
+        // The driver may have abandoned the append, and closed the log.
+        if series.has_parent(parent) {
+            series.record(Some(number), &Ok(parent));
+        }
+    }
+
+    /// Completes the content of a cut, and checks that the disk has lost none of its bytes.
+    fn finish_cut(&self, cuts: &mut Cuts, staged: Staged, is_cancelled: &Limit<'_>) -> Result<Staged, Fault> {
+        if matches!(staged.content, Content::Spooled(_)) {
+            let copied = self.tracker.finish_copy(&|| self.must_stop(is_cancelled));
+            copied.map_err(|error| FileFault::new("copy", self.reader.setup.state.path(), &error))?;
+        }
+        let is_volatile = self.fsyncs.is_some() && self.active().is_some();
+        if let Some(listing) = cuts.listing.as_mut() {
+            let checked = if is_volatile { listing.check_writes() } else { listing.sync() };
+            checked.map_err(|error| self.reader.setup.damage.report(&error))?;
+        }
+        self.reader.warn(&staged.warnings);
+        Ok(staged)
     }
 
     pub(crate) async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {

@@ -102,6 +102,11 @@ impl Series {
         self.parent = Parent::Unread;
     }
 
+    /// Returns whether the next patch names this parent.
+    pub(super) fn has_parent(&self, digest: Digest) -> bool {
+        matches!(self.parent, Parent::Known(parent, _) if parent == digest)
+    }
+
     /// Returns whether the state is saved in a form that takes patches.
     pub(super) fn is_begun(&self) -> bool {
         self.versions.is_some()

@@ -24,6 +24,20 @@ pub(crate) enum Content {
     Memory(Arc<[u8]>),
 }
 
+impl Content {
+    /// Returns the bytes, if they fit into a record of a commit log. Blocks.
+    pub(super) fn into_record(self) -> Option<Arc<[u8]>> {
+        let mut file = match &self {
+            Self::Memory(bytes) => return Some(Arc::clone(bytes)),
+            Self::Spooled(spooled) => open_regular(spooled.path()).ok()?,
+        };
+        let length = Some(file.metadata().ok()?.len()).filter(|length| *length <= RECORD_BYTES_MAX)?;
+        let mut bytes = vec![0; usize::try_from(length).ok()?];
+        file.read_exact(&mut bytes).ok()?;
+        Some(bytes.into())
+    }
+}
+
 /// A version of the state.
 #[derive(Debug)]
 pub(crate) struct Staged {
@@ -90,22 +104,6 @@ impl StagedState for Staged {
 
     fn attributes(&self) -> Option<&Attributes> {
         self.attributes.as_ref()
-    }
-
-    async fn record(&self, parent: Digest) -> Option<Arc<[u8]>> {
-        let path = match &self.content {
-            _ if self.parent != Some(parent) => return None,
-            Content::Memory(bytes) => return Some(Arc::clone(bytes)),
-            Content::Spooled(spooled) => spooled.path().to_owned(),
-        };
-        let read = spawn_blocking(move || {
-            let mut file = open_regular(&path).ok()?;
-            let length = Some(file.metadata().ok()?.len()).filter(|length| *length <= RECORD_BYTES_MAX)?;
-            let mut bytes = vec![0; usize::try_from(length).ok()?];
-            file.read_exact(&mut bytes).ok()?;
-            Some(bytes.into())
-        });
-        read.await.ok()?
     }
 
     async fn digest(&self) -> Option<Digest> {

@@ -3,15 +3,16 @@
 use std::future::pending;
 use std::time::Duration;
 
-use cairn_client_agent::host::{Fingerprint, StateCapture, StateMount};
+use cairn_client_agent::host::{Fingerprint, StateCapture, StateLog, StateMount, WaitingFsyncs};
 use cairn_client_agent::machine::{Cut, Look, OtherWriter};
 use cairn_client_mount::Fsyncs;
-use cairn_client_protocol::fault::Fault;
+use cairn_client_protocol::fault::{Cause, Fault, FileFault};
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
 use cairn_store::digest::Digest;
 
 use super::LinuxHost;
+use crate::capture::log_thread::SyncedState;
 use crate::capture::staged::Staged;
 use crate::workload::Workload;
 
@@ -92,14 +93,6 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
         self.method.save(client, options).await
     }
 
-    async fn set_appended(&self, staged: Staged) {
-        self.context.reader.set_appended(staged).await;
-    }
-
-    async fn set_folded(&self, head: Option<Digest>) {
-        self.context.reader.set_folded(head).await;
-    }
-
     fn set_saved(&self, are_in_use: bool) {
         self.context.reader.set_saved(are_in_use);
         if self.method.syncs_at_save() {
@@ -131,7 +124,30 @@ impl<W: Workload> StateMount for LinuxHost<'_, W> {
     fn is_volatile(&self) -> bool {
         self.volatile.exists()
     }
+}
 
+impl<W: Workload> StateLog for LinuxHost<'_, W> {
+    type Cuts = SyncedState;
+
+    async fn on_log_thread<T: Send + 'static>(
+        &self,
+        work: impl AsyncFnOnce(&SyncedState) -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        let run =
+            async { self.log_thread.take().map_or_else(|| self.method.start_log_thread(), Ok)?.run(work).await };
+        let ran = self.context.unless_spool_hangs(&*self.method, run).await?;
+        let (thread, result) =
+            ran.map_err(|error| FileFault::other(format!("cannot write the commit log: {}", Cause(&error))))?;
+        self.log_thread.set(Some(thread));
+        Ok(result)
+    }
+
+    async fn set_folded(&self, head: Option<Digest>) {
+        self.context.reader.set_folded(head).await;
+    }
+}
+
+impl<W: Workload> WaitingFsyncs for LinuxHost<'_, W> {
     async fn until_fsync(&self) {
         match self.method.fsyncs() {
             Some(fsyncs) => fsyncs.until_waiting().await,

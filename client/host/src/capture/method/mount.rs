@@ -1,6 +1,7 @@
 //! Capture with `--capture mount` and `--sync`. The mount covers the path only while the command runs.
 
 use std::future::pending;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
 
 use super::{CaptureMethod, Context};
+use crate::capture::log_thread::LogThread;
 use crate::capture::mounted::MountedState;
 use crate::capture::staged::Staged;
 use crate::sync_habit::Totals;
@@ -87,6 +89,10 @@ impl CaptureMethod for ByMount {
 
     fn fsyncs(&self) -> Option<&Fsyncs> {
         self.state.fsyncs.as_deref()
+    }
+
+    fn start_log_thread(&self) -> io::Result<LogThread> {
+        LogThread::start(Arc::clone(&self.state))
     }
 
     fn totals(&self) -> Option<Totals> {
