@@ -69,12 +69,7 @@ pub(crate) async fn end(mut ended: impl FnMut(Pid, WaitStatus)) {
 /// Returns the living descendants of `root`, excluding `root` itself.
 pub(crate) fn descendants(root: Pid) -> Vec<Pid> {
     let mut children = children_by_parent();
-    let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
-    while let Some(parent) = next.pop() {
-        let visible = children.remove(&parent).unwrap_or_default();
-        next.extend(visible.into_iter().chain(hidden_children(parent)).filter(|child| found.insert(*child)));
-    }
-    found.into_iter().filter_map(Pid::from_raw).collect()
+    below(root, |parent| children.remove(&parent).unwrap_or_default().into_iter().chain(hidden_children(parent)))
 }
 
 /// Works like [`descendants`], usually without a look at the machine's other processes.
@@ -86,12 +81,14 @@ pub(crate) fn current(root: Pid) -> Vec<Pid> {
 
 /// Returns the living descendants according to the lists of children.
 fn listed_below(root: Pid) -> Vec<Pid> {
+    let is_alive = |child: &i32| Process::of(child).stat().is_none_or(|stat| stat.is_alive);
+    below(root, |parent| Process::of(parent).children().into_iter().filter(is_alive))
+}
+
+fn below<I: Iterator<Item = i32>>(root: Pid, mut children_of: impl FnMut(i32) -> I) -> Vec<Pid> {
     let (mut found, mut next) = (BTreeSet::new(), vec![root.as_raw_nonzero().get()]);
     while let Some(parent) = next.pop() {
-        let is_alive = |child: &i32| Process::of(child).stat().is_none_or(|stat| stat.is_alive);
-        next.extend(
-            Process::of(parent).children().into_iter().filter(|child| is_alive(child) && found.insert(*child)),
-        );
+        next.extend(children_of(parent).filter(|child| found.insert(*child)));
     }
     found.into_iter().filter_map(Pid::from_raw).collect()
 }
