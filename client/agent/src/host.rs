@@ -248,6 +248,7 @@ pub trait StateCapture {
 
     /// Stages the cut that was just taken for the node of `client`, and makes the state at the path at least as durable.
     /// With `--sync`, takes a new cut instead, and leaves a mounted state [volatile](StateMount::is_volatile).
+    /// Fails with a conflict if another cut is needed.
     async fn stage_cut(&self, client: &Client) -> Result<Self::Staged, Fault>;
 
     /// Stages a copy of the state. Fails if the state changes meanwhile or, unless it `may_be_open`, has a writer.

@@ -115,7 +115,7 @@ impl Content {
         let is_wanted = |chunk: &&mut Chunk| written.as_ref().is_none_or(|written| written.overlaps(&chunk.bytes()));
         let chunks = self.pages.chunks().iter_mut().filter(is_wanted).collect();
         let copied = reader.read(store, file, stamp.size, chunks, must_stop)?;
-        self.hash = self.pages.hash(store);
+        self.hash = self.pages.hash();
         self.stamp = Some(stamp);
         self.read_at = Instant::now();
         if written.is_none() {

@@ -17,8 +17,8 @@
 //!    causes another pause.
 //! 5. After the pause, [`Versions`] maps each byte of the version to a file: a database with its log folded in, or a
 //!    directory laid out as an image. Comparing that map with the previous one gives a patch. The first cut after a
-//!    start or a takeover has no previous map, and is compared with the newest version: with the checksums that a load
-//!    has verified, or else with its bytes.
+//!    start or a takeover has no previous map, and is compared with the newest version: with the [hashes that a load
+//!    has left](LoadedPages), or else with its bytes.
 //!
 //! A missed change would be silent. A probe therefore finds out which changes a file system's times reveal, and a file
 //! is read wherever they prove nothing. Reading ahead also audits files that seem unchanged, and large databases, every
@@ -33,7 +33,7 @@
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
 //!   `other_writers`: who still does so after the program has ended.
 //! - `mirror`: the scans. `entries`: their result, and its changes. `content`: one file in the mirror.
-//!   `pages`: its bytes. `reader`: updates them.
+//!   `pages`: its bytes. `reader`: updates them. `loaded`: those that need no copy after a takeover.
 //! - `tracker`: the changes below a mount, and their cuts. `cut_files`: the interfaces of both kinds of cut.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 //!   `joint_commit`: lets both roll back an unfinished commit of several SQLite databases.
@@ -45,6 +45,7 @@ mod entries;
 pub mod fold;
 mod handles;
 mod joint_commit;
+mod loaded;
 mod mirror;
 mod other_writers;
 mod output;
@@ -61,6 +62,7 @@ mod version;
 
 pub use cut_files::{CutFiles, ListedFiles, RevisedFiles, Revision};
 pub use handles::Handles;
+pub use loaded::LoadedPages;
 pub use mirror::{Dropped, Limit, Mirror, Unconfirmed};
 pub use other_writers::{MountWriters, find_writer};
 pub use source::Source;
@@ -75,7 +77,7 @@ pub use version::Versions;
 pub fn write_image(directory: &std::path::Path, target: &std::fs::File) -> std::io::Result<()> {
     let kind = cairn_store::segment::Kind::Tree;
     let source = Source { path: directory.into(), kind, selection: Default::default() };
-    let (mut mirror, mut versions) = (Mirror::new(source, tempfile::tempfile()?)?, Versions::new(None));
+    let (mut mirror, mut versions) = (Mirror::new(source, tempfile::tempfile()?), Versions::new(None));
     mirror.read_ahead(&Handles::of(&[]), &|| false).map_err(|why| std::io::Error::other(format!("{why:?}")))?;
     versions.advance(&mut mirror)?;
     versions.write_whole(&mirror, target, &|| false)

@@ -2,6 +2,7 @@
 
 mod quiet;
 
+use std::cell::{Cell, OnceCell};
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -17,7 +18,8 @@ pub use self::quiet::Unconfirmed;
 use super::content::Content;
 use super::entries::{Body, Link, MirrorEntries, MirrorEntry};
 use super::handles::{Handles, WritingProcess};
-use super::pages::Store;
+use super::loaded::LoadedPages;
+use super::pages::{Pages, Store};
 use super::reader::{Reader, Unread};
 use super::source::{ENTRIES_MAX, Source};
 use super::stamp::{self, FileStamp, Inode, await_tick};
@@ -25,7 +27,7 @@ use super::survey::Survey;
 use crate::fold::LogPosition;
 use cairn_client_files::sqlite::{is_database, is_in_unjournaled_write};
 use cairn_client_files::tree::walk::open_root;
-use cairn_client_files::tree::{Accounts, Attributes, Extended, Found, shown};
+use cairn_client_files::tree::{Accounts, Attributes, Extended, Found};
 use cairn_client_protocol::fault::{Fault, FileFault};
 
 /// Files whose stamps or logs show no change are read again after this time, at this average rate in bytes a second.
@@ -64,6 +66,12 @@ pub struct Mirror {
     /// The files whose bytes have changed since the state was last made durable.
     pub(super) unsynced: HashSet<Inode>,
     pub(super) warnings: Vec<String>,
+    /// The version from which the state was loaded, until a scan is complete.
+    loaded: Option<Arc<LoadedPages>>,
+    /// Whether an absent page was needed after the program had changed it.
+    pub(super) has_missed_page: Cell<bool>,
+    /// The position of an entry for each inode, once an absent page of the last scan was needed.
+    pub(super) positions: OnceCell<HashMap<Inode, usize>>,
     survey: Survey,
     accounts: Accounts,
     /// The attributes of the last file that was read. The next one probably shares them.
@@ -98,14 +106,17 @@ impl<'a> Scan<'a> {
 
 impl Mirror {
     /// Creates an empty mirror that keeps its pages in `store`, an empty file.
-    pub fn new(source: Source, store: File) -> io::Result<Self> {
-        Ok(Self {
+    pub fn new(source: Source, store: File) -> Self {
+        Self {
             source,
-            store: Store::new(store)?,
+            store: Store::new(store),
             entries: MirrorEntries::default(),
             contents: HashMap::new(),
             unsynced: HashSet::new(),
             warnings: Vec::new(),
+            loaded: None,
+            has_missed_page: Cell::default(),
+            positions: OnceCell::new(),
             survey: Survey::default(),
             accounts: Accounts::default(),
             attributes: Arc::new(Attributes { mode: 0, owner: None, extended: Extended::default() }),
@@ -114,12 +125,22 @@ impl Mirror {
             scanned_at: Duration::ZERO,
             audit_after: AUDIT_AFTER,
             audited_until: Instant::now(),
-        })
+        }
     }
 
     /// Lets the first scan share the memory of this survey.
     pub fn sharing(self, survey: &Survey) -> Self {
         Self { survey: survey.clone(), ..self }
+    }
+
+    /// Lets the first scan leave out the pages that are still as they were loaded.
+    pub fn continuing(self, loaded: Option<Arc<LoadedPages>>) -> Self {
+        Self { loaded, ..self }
+    }
+
+    /// Returns whether a version has failed for lack of such a page. A mirror with all pages must then replace this one.
+    pub fn has_missed_page(&self) -> bool {
+        self.has_missed_page.get()
     }
 
     /// Returns the state that is mirrored.
@@ -160,10 +181,12 @@ impl Mirror {
         (self.scans, self.scanned_at) = (self.scans + 1, scan.handles.at);
         self.reader.is_urgent = scan.is_paused;
         scan.earlier = std::mem::take(&mut self.survey);
+        self.positions.take();
         self.entries.begin_scan();
         let added = self.add_all(scan);
         self.entries.end_scan(added.is_ok());
         added?;
+        self.loaded = None;
         let scans = self.scans;
         for (inode, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
             self.unsynced.remove(&inode);
@@ -228,8 +251,7 @@ impl Mirror {
     /// Brings a regular file up to date.
     fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<(), Dropped> {
         let stamp = FileStamp::of(&found.stat);
-        let mut content =
-            self.contents.remove(&stamp.inode).unwrap_or_else(|| Content::new(self.attributes.clone()).into());
+        let mut content = self.contents.remove(&stamp.inode).unwrap_or_else(|| self.new_content(stamp.inode));
         let updated = self.update(scan, found, &mut content);
         content.scan = self.scans;
         if updated.is_ok() {
@@ -237,6 +259,16 @@ impl Mirror {
         }
         self.contents.insert(stamp.inode, content);
         updated
+    }
+
+    fn new_content(&mut self, inode: Inode) -> Box<Content> {
+        let mut content = Box::new(Content::new(self.attributes.clone()));
+        if let Some(loaded) = &self.loaded
+            && let Some(file) = loaded.files.get(&inode)
+        {
+            content.pages = Pages::of_loaded(&mut self.store, &file.runs, &loaded.hashes);
+        }
+        content
     }
 
     fn update(&mut self, scan: &mut Scan<'_>, found: &Found<'_>, content: &mut Content) -> Result<(), Dropped> {
@@ -404,7 +436,7 @@ impl Mirror {
     }
 
     pub(super) fn path_of(&self, path: &[u8]) -> PathBuf {
-        if path.is_empty() { self.source.path.clone() } else { self.source.folder().join(shown(path)) }
+        self.source.path_of(path)
     }
 
     fn failed(&self, path: &[u8], error: io::Error) -> Dropped {

@@ -1,13 +1,16 @@
 //! The cut in a mirror: its entries, its tar stream and its durability.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use cairn_client_agent::host::Fingerprint;
-use cairn_client_files::tree::image::{self, Entry, FileData, Index, Placed};
+use cairn_client_files::page_hashes::{hash_page, secret_hasher};
+use cairn_client_files::tree::image::{self, Entry, FileData, Index, PAGE, Placed};
 use cairn_client_files::tree::sync::{SYNCED_ALONE_MAX, sync_tree};
 use cairn_client_files::tree::walk::{followed, open_root};
 use cairn_client_files::tree::{TarStream, Warnings, shown};
@@ -28,7 +31,7 @@ const ENTRY_BYTES: u64 = 4096;
 impl Mirror {
     /// Returns the fingerprint of what the last scan has found.
     pub fn fingerprint(&self) -> Fingerprint {
-        let mut hasher = self.store.hasher();
+        let mut hasher = secret_hasher();
         let mut encoded = Vec::new();
         for entry in self.entries.iter() {
             let FileStamp { size, modified, .. } = entry.stamp;
@@ -68,7 +71,7 @@ impl Mirror {
             stream.add(&entry, content.map_or(&[], |content| &content.extents), |buffer, offset| {
                 check_needed(must_stop)?;
                 let content = content.ok_or(ErrorKind::NotFound)?;
-                content.pages.read(&self.store, buffer, offset)?;
+                CutFiles::read(self, inode, buffer, offset)?;
                 if uncommitted.contains(&inode)
                     && offset + buffer.len() as u64 == content.size()
                     && let Some(last) = buffer.last_mut()
@@ -213,7 +216,22 @@ impl Mirror {
 
 impl CutFiles for Mirror {
     fn read(&self, file: Inode, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.contents.get(&file).ok_or(ErrorKind::NotFound)?.pages.read(&self.store, buffer, offset)
+        let content = self.contents.get(&file).ok_or(ErrorKind::NotFound)?;
+        let original = LazyCell::new(|| {
+            let positions = || self.entries.iter().map(|entry| entry.stamp.inode).zip(0..).collect();
+            let entry = self.entries.get(*self.positions.get_or_init(positions).get(&file)?)?;
+            open_regular(&self.path_of(&entry.path)).ok()
+        });
+        content.pages.read(&self.store, (buffer, offset), |at, hash| {
+            let mut page = vec![0; content.size().saturating_sub(at).min(PAGE) as usize];
+            if original.as_ref().is_some_and(|file| file.read_exact_at(&mut page, at).is_ok())
+                && hash_page(&page) == hash
+            {
+                return Ok(page);
+            }
+            self.has_missed_page.set(true);
+            Err(io::Error::other("a file has changed since the cut"))
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use cairn_client_files::folder_of;
 use cairn_client_files::sqlite::sidecars;
 use cairn_client_files::tree::extent::SPACE_BYTES;
 use cairn_client_files::tree::walk::{followed, walk_names};
-use cairn_client_files::tree::{Found, Selection, Unread, size_above, walk_selected};
+use cairn_client_files::tree::{Found, Selection, Unread, shown, size_above, walk_selected};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_protocol::limits::check_size;
 use cairn_store::segment::{Kind, SIZE_MAX};
@@ -69,6 +69,11 @@ impl Source {
     /// Returns the directory to which the paths of entries are relative.
     pub(super) fn folder(&self) -> &Path {
         if self.kind == Kind::Tree { &self.path } else { folder_of(&self.path) }
+    }
+
+    /// Returns the full path of an entry. An empty path stands for the state itself.
+    pub(super) fn path_of(&self, path: &[u8]) -> PathBuf {
+        if path.is_empty() { self.path.clone() } else { self.folder().join(shown(path)) }
     }
 
     /// Returns the paths of a single file, its rollback journal and its write-ahead log.

@@ -4,6 +4,7 @@ mod checkpoints;
 mod joint_commits;
 mod maps;
 mod quiet;
+mod takeover;
 mod tracked;
 
 use std::cell::Cell;
@@ -15,7 +16,6 @@ use std::time::Duration;
 
 use cairn_client_files::tree::image::{self, Index, Update};
 use cairn_client_files::tree::{Owner, pack};
-use cairn_store::digest::{BlockTable, TableTracker};
 use cairn_store::disk::{ReadAt, read_patch_file};
 use cairn_store::patch::Patch;
 use cairn_store::segment::Kind;
@@ -46,7 +46,7 @@ impl World {
         if kind == Kind::Tree {
             fs::create_dir(&source.path).unwrap();
         }
-        let mirror = Mirror::new(source, tempfile::tempfile().unwrap()).unwrap();
+        let mirror = Mirror::new(source, tempfile::tempfile().unwrap());
         Self { dir, mirror, versions: Versions::new(None), saved: Vec::new() }
     }
 
@@ -259,7 +259,7 @@ fn versions_follow_a_new_mirror_and_each_link_to_a_file() {
     source.selection.dereference = true;
     for (byte, name) in [(1, "b"), (2, "c"), (3, "a"), (4, "a"), (5, "b"), (6, "b")] {
         if byte % 5 == 1 {
-            world.mirror = Mirror::new(source.clone(), tempfile::tempfile().unwrap()).unwrap();
+            world.mirror = Mirror::new(source.clone(), tempfile::tempfile().unwrap());
         }
         fs::write(&target, [byte; 5000]).unwrap();
         symlink(&target, world.at(name)).or_else(|_| fs::remove_file(world.at(name))).unwrap();
@@ -408,7 +408,7 @@ fn full_store_drops_the_cut() {
     let mut world = World::new(Kind::Tree);
     fs::write(world.at("a"), "one").unwrap();
     let full = File::options().write(true).open("/dev/full").unwrap();
-    world.mirror = Mirror::new(world.mirror.source().clone(), full).unwrap();
+    world.mirror = Mirror::new(world.mirror.source().clone(), full);
     assert!(matches!(world.cut(), Err(Dropped::Store(error)) if error.kind() == std::io::ErrorKind::StorageFull));
 }
 
@@ -448,49 +448,6 @@ fn single_database_is_one_complete_file_in_every_journal_mode() {
         let check = "select count(*), (select * from pragma_integrity_check) from t";
         let found: (u32, String) = copy.query_row(check, [], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();
         assert_eq!(found, (2, "ok".into()), "{mode}");
-    }
-}
-
-#[test]
-fn first_cut_becomes_a_patch_of_a_shorter_or_longer_version() {
-    for its_size in [5000, 20_000, 50_000] {
-        let mut world = World::new(Kind::File);
-        fs::write(world.at(""), [vec![1; 10_000], vec![2; 10_000]].concat()).unwrap();
-        world.cut().unwrap();
-        world.versions.advance(&mut world.mirror).unwrap();
-        world.saved = vec![1; its_size];
-        let differences = world.versions.differences(&world.mirror, &world.saved, 0);
-        world.versions.set_parent(its_size as u64, differences.into_iter().collect());
-        assert!(world.save().edits().iter().all(|edit| edit.bytes.start >= 4096), "the first page is equal");
-    }
-}
-
-#[test]
-fn checksums_of_a_load_locate_changes_in_the_blocks_that_it_has_patched() {
-    const MIB: u64 = 1 << 20;
-    let mut world = World::new(Kind::File);
-    let loaded = Memory(vec![1; 3 * MIB as usize + 5]);
-    let mut checksums = TableTracker::new(BlockTable::of(&loaded.0));
-    checksums.update(loaded.size(), std::iter::once(0..1), |buffer, at| loaded.read_exact_at(buffer, at)).unwrap();
-    fs::write(world.at(""), &loaded.0).unwrap();
-    [20_000, 2 * MIB, 4 * MIB].iter().for_each(|at| open(&world.at("")).unwrap().write_all_at(&[2], *at).unwrap());
-    world.save();
-    let (bytes, blocks) = world.versions.compare_checksums(&world.mirror, &checksums, NEVER).unwrap();
-    assert_eq!((bytes, blocks), (std::iter::once(16 << 10..32 << 10).collect(), vec![2]));
-}
-
-#[test]
-fn only_the_unchanged_entries_of_a_load_count_as_durable() {
-    let mut world = World::new(Kind::Tree);
-    let before = stamp::now();
-    ["changed", "kept"].iter().for_each(|name| fs::create_dir(world.at(name)).unwrap());
-    world.save();
-    let index = Index::read(&mut world.saved.as_slice(), world.saved.len() as u64).unwrap();
-    fs::create_dir(world.at("changed/new")).unwrap();
-    world.cut().unwrap();
-    for (at, expected) in [(before, [false; 4]), (before + Duration::from_secs(3600), [true, false, false, true])] {
-        world.mirror.set_loaded(&index, at);
-        assert_eq!(Vec::from_iter(world.mirror.entries.iter().map(|entry| entry.is_synced)), expected);
     }
 }
 

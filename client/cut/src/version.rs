@@ -12,20 +12,20 @@ use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use cairn_store::digest::{BLOCK_BYTES, TableTracker};
 use cairn_store::disk::patch_file_header;
 use cairn_store::patch::{EDITS_MAX, Edit, PAGE_BYTES, Patch, PatchBuilder};
 use cairn_store::segment::Kind;
 use rangemap::{RangeMap, RangeSet};
 
-use super::content::{Content, data_in};
+use super::content::data_in;
 use super::cut_files::{CutFiles, FileKey};
 use super::joint_commit::Journals;
+use super::loaded::LoadedPages;
 use super::mirror::{Limit, Mirror};
 use super::output::check_needed;
-use super::pages::Store;
 use super::stamp::Inode;
 use crate::fold::{DatabaseFile, Folded, Sidecar};
+use cairn_client_files::page_hashes::{PageHash, hash_page};
 use cairn_client_files::tree::image::{Index, Layout, PAGE};
 use cairn_client_files::{BUFFER_BYTES, parts};
 
@@ -68,7 +68,7 @@ pub struct Versions {
     unsaved: RangeSet<u64>,
     layout: Layout<FileKey>,
     /// The hashes of the pages that come from the sidecars of a database. Most of them later move to the database.
-    in_sidecars: Vec<(Range<u64>, u128)>,
+    in_sidecars: Vec<(Range<u64>, PageHash)>,
     journals: Journals,
     /// The journals whose last byte is left out.
     uncommitted: BTreeSet<Inode>,
@@ -129,25 +129,33 @@ impl Versions {
         }
     }
 
-    /// Compares this version with another one by its checksums. Returns the bytes that differ, and the further blocks
-    /// that differ in unknown places.
-    pub fn compare_checksums(
-        &self,
-        files: &dyn CutFiles,
-        other: &TableTracker,
-        must_stop: &Limit<'_>,
-    ) -> io::Result<(RangeSet<u64>, Vec<u64>)> {
-        let (mut differences, mut blocks, mut own) = (RangeSet::new(), Vec::new(), Vec::new());
-        let size = other.table().size();
-        for (index, start) in (0..).zip((0..size.min(self.size)).step_by(BLOCK_BYTES)) {
-            check_needed(must_stop)?;
-            self.read(files, &(start..size.min(start + BLOCK_BYTES as u64)), &mut own)?;
-            match other.differences(index, &own) {
-                Some(bytes) => differences.extend(bytes),
-                None => blocks.push(index),
-            }
-        }
-        Ok((differences, blocks))
+    /// Lets the large files of a loaded image keep their places, even if the program has renamed them. Call this before the
+    /// first [`Versions::advance`].
+    pub fn identify(&mut self, mirror: &Mirror, loaded: &LoadedPages) {
+        let remaining = loaded.files.iter().filter(|(inode, _)| mirror.contents.contains_key(inode));
+        remaining.for_each(|(inode, file)| self.layout.identify(&file.path, (*inode, 0)));
+    }
+
+    /// Lets the next patch apply to the loaded version. Reads few pages.
+    pub fn set_loaded_parent(&mut self, mirror: &Mirror, loaded: &LoadedPages) {
+        let mut buffer = Vec::new();
+        let pages =
+            (0..loaded.size.min(self.size)).step_by(PAGE_BYTES).map(|start| start..self.size.min(start + PAGE));
+        let differs = |page: &Range<u64>| {
+            let read = || self.read(mirror, page, &mut buffer).ok().map(|()| hash_page(&buffer));
+            self.known_hash(mirror, page).or_else(read) != Some(loaded.hashes.get(page.start / PAGE))
+        };
+        let differences = pages.filter(differs).collect();
+        self.set_parent(loaded.size, differences);
+    }
+
+    /// Returns the hash of a page of the version, if it is exactly one page of a file.
+    fn known_hash(&self, mirror: &Mirror, page: &Range<u64>) -> Option<PageHash> {
+        let (bytes, Origin { file, shift }) = self.origins.get_key_value(&page.start)?;
+        let content = mirror.contents.get(file.as_ref()?)?;
+        let Range { start, end } = shifted(page, *shift);
+        let is_same = page.end <= bytes.end && start.is_multiple_of(PAGE) && end == content.size().min(start + PAGE);
+        content.pages.hash_at(start).filter(|_| is_same)
     }
 
     /// Lets the next patch apply to another version, which has `size` bytes and these [`Versions::differences`].
@@ -266,9 +274,9 @@ impl Versions {
 
     /// Takes those pages out of `changed` that have only moved out of a sidecar, and hashes those that are now in one.
     fn skip_moved_pages(&mut self, mirror: &Mirror, changed: &mut RangeSet<u64>) -> io::Result<()> {
-        let mut known: HashMap<Range<u64>, u128> = std::mem::take(&mut self.in_sidecars).into_iter().collect();
+        let mut known: HashMap<Range<u64>, PageHash> = std::mem::take(&mut self.in_sidecars).into_iter().collect();
         let mut buffer = Vec::new();
-        let mut hash = |page: &Range<u64>| self.read(mirror, page, &mut buffer).map(|()| mirror.store.hash(&buffer));
+        let mut hash = |page: &Range<u64>| self.read(mirror, page, &mut buffer).map(|()| hash_page(&buffer));
         for (page, known) in &mut known {
             if changed.overlaps(page) && std::mem::replace(known, hash(page)?) == *known && page.end <= self.size {
                 changed.remove(page.clone());
@@ -287,8 +295,7 @@ impl Versions {
 fn map_file(mirror: &Mirror) -> io::Result<(u64, Origins)> {
     let files @ [main, journal, log] = mirror.files();
     let (_, main) = main.ok_or(ErrorKind::NotFound)?;
-    let [journal, log] =
-        [journal, log].map(|file| Some(Mirrored(&mirror.store, file.filter(|_| main.is_database)?.1)));
+    let [journal, log] = [journal, log].map(|file| Some(Mirrored(mirror, file.filter(|_| main.is_database)?.0)));
     let folded = Folded::of(main.size(), journal.as_ref(), log.as_ref())?;
     let data: RangeSet<u64> = data_in(&main.extents).collect();
     let mut origins = Origins::new();
@@ -332,14 +339,14 @@ fn shifted(bytes: &Range<u64>, shift: u64) -> Range<u64> {
 }
 
 /// A file in the mirror.
-struct Mirrored<'a>(&'a Store, &'a Content);
+struct Mirrored<'a>(&'a Mirror, Inode);
 
 impl Sidecar for Mirrored<'_> {
     fn size(&self) -> u64 {
-        self.1.size()
+        self.0.contents.get(&self.1).map_or(0, |content| content.size())
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.1.pages.read(self.0, buffer, offset)
+        CutFiles::read(self.0, self.1, buffer, offset)
     }
 }

@@ -5,6 +5,7 @@
 //!   an image;
 //! - [`writers`]: whether a file is open for writing; [`fcntl`]: the system calls for that;
 //! - `shared_map`: a memory map, for probes of a file system;
+//! - [`page_hashes`]: finds the pages that have changed;
 //! - [`synced`]: recognises the state of an agent with `--sync`;
 //! - [`sqlite`]: recognises databases and their side files.
 //!
@@ -20,6 +21,7 @@ pub mod abandonable;
 pub mod atomic_file;
 pub mod blocking;
 pub mod fcntl;
+pub mod page_hashes;
 pub mod replaced;
 pub mod shared_map;
 pub mod sibling;

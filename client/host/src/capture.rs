@@ -135,8 +135,10 @@ impl StateReader {
     }
 
     /// Records the version from which the state was loaded.
-    pub(super) async fn set_loaded(self: &Arc<Self>, loaded: DeliveredVersion) {
-        self.with_series(|series| series.set_loaded(loaded)).await;
+    pub(super) async fn set_loaded(&self, loaded: DeliveredVersion) {
+        let (history, Some(source)) = (self.history(), self.setup.state.source()) else { return };
+        // Without this knowledge, the first cut reads the newest version.
+        let _ = blocking(move |_| lock(&history.series).set_loaded(&source, loaded)).await;
     }
 
     /// Records that the next cut does not follow the last one that was saved.
@@ -273,8 +275,15 @@ impl StateReader {
         let cut = blocking(move |is_cancelled| {
             let (pauser, mut paused) = (reader.pauser.get(), Duration::ZERO);
             let inspected = &Arc::clone(&lock(&reader.known).inspected);
-            let request =
-                CutRequest { setup: &reader.setup, pauser: pauser.as_deref(), pause, inspected, is_cancelled };
+            let loaded = lock(&reader.history().series).loaded.clone();
+            let request = CutRequest {
+                setup: &reader.setup,
+                pauser: pauser.as_deref(),
+                pause,
+                inspected,
+                loaded,
+                is_cancelled,
+            };
             let taken = lock(&reader.history().cutter).cut(&request, &mut paused);
             let cut = match taken {
                 Ok(_) if is_cancelled() => Cut::Interrupted,

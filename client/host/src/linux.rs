@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cairn_client_agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
 use cairn_client_agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles, StuckCheck};
-use cairn_client_agent::machine::{Event, Exit, Held, Left, Machine, Mark, Note, Print, Topic};
+use cairn_client_agent::machine::{Capture, Event, Exit, Held, Left, Machine, Mark, Note, Print, Topic};
 use cairn_client_files::replaced::{self, Replaced};
 use cairn_client_files::tree::Owner;
 use cairn_client_guard::child::Program;
@@ -117,7 +117,7 @@ pub async fn run_agent(
         has_command: workload.is_visible(),
         has_snapshot: config.settings.live_snapshot,
     };
-    let output = InPlace::new(state.path().into());
+    let output = InPlace::new(state.path().into(), matches!(config.settings.capture, Capture::Auto | Capture::Pause));
     if output.put_torn_aside().map_err(Fault::from)? {
         state.create_folder().map_err(Fault::from)?;
     }

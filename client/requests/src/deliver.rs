@@ -19,11 +19,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_client_files::atomic_file::AtomicFile;
 use cairn_client_files::blocking::{StopOnDrop, blocking};
 use cairn_client_files::folder_of;
+use cairn_client_files::page_hashes::PageHashes;
 use cairn_client_files::replaced::Replaced;
 use cairn_client_protocol::api::{Code, Error, Loaded};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -95,6 +96,8 @@ pub(crate) struct Delivery {
     replaced: Replaced,
     permissions: Permissions,
     in_place: Option<InPlace>,
+    /// The hashes of the delivered pages, if `in_place` keeps them.
+    pages: Arc<Mutex<Option<PageHashes>>>,
     observer: Option<Observer>,
 }
 
@@ -143,6 +146,7 @@ impl Delivery {
             replaced,
             permissions: Permissions::default(),
             in_place: None,
+            pages: Arc::default(),
             observer,
         })
     }
@@ -158,6 +162,7 @@ impl Delivery {
         if self.patch(client).await? {
             return Ok(());
         }
+        *self.pages() = self.in_place.as_ref().and_then(|output| output.new_hashes(self.wanted.size));
         let stopped = StopOnDrop::default();
         let (here, stop) = (self.clone(), Arc::clone(&stopped.0));
         if blocking(move || here.deliver_local(&stop)).await?? {
@@ -187,8 +192,12 @@ impl Delivery {
     /// Records that the output has the whole version.
     fn set_delivered(&self, table: BlockTable, form: Option<Form>) {
         if let Some(output) = &self.in_place {
-            output.set(table, form);
+            output.set(table, self.pages().take(), form);
         }
+    }
+
+    fn pages(&self) -> MutexGuard<'_, Option<PageHashes>> {
+        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Delivers from the node's local storage. Returns false if this process cannot access it.
@@ -302,6 +311,7 @@ impl Delivery {
         let mut table = TableBuilder::new(self.wanted.size);
         self.read(source, stop, |at, block| {
             table.push(block);
+            self.pages().iter_mut().for_each(|pages| pages.set(at, block));
             let written = sink.write_all(self.range.cut(at, block));
             written.map_err(|error| FileFault::new("write to", sink_path, &error))?;
             self.observe(observer, at.saturating_add(block.len() as u64));
@@ -404,6 +414,7 @@ impl Delivery {
         shape.set_holes(fetch.holes());
         while start(*next) < self.range.end() {
             let Some(block) = fetch.next().await? else { break };
+            self.pages().iter_mut().for_each(|pages| pages.set(start(*next), &block));
             let wanted = self.range.cut(start(*next), &block).to_vec();
             // The send fails only if the writer has failed, and the writer reports the cause.
             if !wanted.is_empty() && blocks.send(wanted).await.is_err() {

@@ -24,17 +24,6 @@ impl TableTracker {
         &self.table
     }
 
-    /// Returns the bytes of the content in which a block differs from `other`, rounded to units. Returns `None` if it
-    /// differs, and only the checksum of the whole block is known.
-    pub fn differences(&self, index: u64, other: &[u8]) -> Option<Vec<Range<u64>>> {
-        let Some(units) = self.units.get(&index) else {
-            return self.table.verify(index, other).is_ok().then(Vec::new);
-        };
-        let start = |unit: usize| index * BLOCK_BYTES as u64 + (unit * UNIT_BYTES) as u64;
-        let differing = other.chunks(UNIT_BYTES).enumerate().filter(|(unit, bytes)| !units.matches(*unit, bytes));
-        Some(differing.map(|(unit, _)| start(unit)..start(unit + 1)).collect())
-    }
-
     /// Records that the content now has `size` bytes, and may differ in the `changed` ranges. `read` fills a buffer
     /// from an offset of the new content. Discard the tracker after an error.
     pub fn update(

@@ -301,7 +301,10 @@ impl<'a, H: Host> Saver<'a, H> {
     async fn stage(&self, save: SaveOrder, newest: &mut Newest) -> Result<H::Staged, Unsaved> {
         let host = self.agent.host;
         if save.cut {
-            return host.stage_cut(&self.agent.committer()).await.map_err(Unsaved::Failed);
+            return host.stage_cut(&self.agent.committer()).await.map_err(|fault| match &fault {
+                Fault::Request(error) if error.code == Code::Conflict => Unsaved::Overtaken(fault),
+                _ => Unsaved::Failed(fault),
+            });
         }
         if self.takes_snapshot(save) {
             let (staged, is_empty) = host.stage_snapshot().await.map_err(Unsaved::Failed)?;

@@ -374,7 +374,8 @@ pub enum Unsaved {
     Lost(Fault),
     /// The state could not be copied, for example because it changed meanwhile. A cut may succeed.
     NotCopied(Fault),
-    /// The application has saved a version itself, which may be newer than the cut. Another cut may succeed.
+    /// The application has saved a version that may be newer than the cut, or has changed bytes that the cut needs. Another
+    /// cut may succeed.
     Overtaken(Fault),
     /// A later save may succeed.
     Failed(Fault),

@@ -29,9 +29,9 @@ fn update(first: u32, count: u32) -> String {
 }
 
 fn is_mirrored(world: &World) -> bool {
-    let (_, content) = world.mirror.files()[0].unwrap();
+    let (inode, content) = world.mirror.files()[0].unwrap();
     let mut mirrored = vec![0; content.size() as usize];
-    content.pages.read(&world.mirror.store, &mut mirrored, 0).unwrap();
+    CutFiles::read(&world.mirror, inode, &mut mirrored, 0).unwrap();
     mirrored == fs::read(world.at("")).unwrap()
 }
 

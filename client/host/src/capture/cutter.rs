@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client_agent::host::Fingerprint;
 use cairn_client_agent::machine::{Capture, Cut};
-use cairn_client_cut::{Dropped, Handles, Limit, Mirror, Source, Survey};
+use cairn_client_cut::{Dropped, Handles, Limit, LoadedPages, Mirror, Source, Survey};
 use cairn_client_guard::messages::PauseEnd;
 use cairn_client_guard::pauser::{PausedTime, Pauser};
 use cairn_client_protocol::backoff::Backoff;
@@ -109,6 +109,8 @@ pub(crate) struct CutRequest<'a> {
     pub(crate) pause: bool,
     /// The files at the last look.
     pub(crate) inspected: &'a Survey,
+    /// The version from which the state was loaded, unless a cut has been staged since.
+    pub(crate) loaded: Option<Arc<LoadedPages>>,
     pub(crate) is_cancelled: &'a Limit<'a>,
 }
 
@@ -123,7 +125,10 @@ impl Cutter {
             source.check_entries()?;
         }
         let may_return = self.was_spool_lost && !setup.spool.is_spool_lost();
-        let mirror = self.mirror.take().filter(|mirror| *mirror.source() == source && !may_return);
+        let mirror = self
+            .mirror
+            .take()
+            .filter(|mirror| *mirror.source() == source && !may_return && !mirror.has_missed_page());
         if mirror.is_none() {
             self.was_spool_lost = setup.spool.is_spool_lost();
             self.dir = setup.spool.for_copies(2, &source).dir().into();
@@ -137,8 +142,7 @@ impl Cutter {
         }
         let mut mirror = match mirror {
             Some(mirror) => mirror,
-            None => new_mirror(dir, source, request.inspected)
-                .map_err(|error| request.explain(Dropped::Store(error), dir))?,
+            None => new_mirror(dir, source, request).map_err(|error| request.explain(Dropped::Store(error), dir))?,
         };
         if setup.has_command && request.pauser.is_none() {
             mirror.distrust_stamps();
@@ -289,6 +293,6 @@ impl CutRequest<'_> {
 }
 
 /// Creates a mirror in a private file without a name in `dir`. It vanishes with this process.
-fn new_mirror(dir: &Path, source: Source, inspected: &Survey) -> io::Result<Mirror> {
-    Ok(Mirror::new(source, tempfile::tempfile_in(dir)?)?.sharing(inspected))
+fn new_mirror(dir: &Path, source: Source, request: &CutRequest<'_>) -> io::Result<Mirror> {
+    Ok(Mirror::new(source, tempfile::tempfile_in(dir)?).sharing(request.inspected).continuing(request.loaded.clone()))
 }

@@ -3,24 +3,27 @@
 //! The changes of a cut are kept until a save is known to have committed them, so a patch after a failed save has the
 //! changes of both. The node refuses a patch unless the newest version has the digest that it names (R21).
 //!
-//! If the newest version is not one of these cuts, as after a takeover, the cut is compared with that version. The checksums
-//! that its load has verified spare reading most of it again.
+//! If the newest version is not one of these cuts, as after a takeover, the cut is compared with that version. The hashes
+//! that its load has left spare reading it again.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client_cut::{CutFiles, Limit, Listing, Mirror, Source, Tracker, Versions};
+use cairn_client_cut::{CutFiles, Limit, Listing, LoadedPages, Mirror, Source, Tracker, Versions};
 use cairn_client_files::replaced::sync_folder_of;
 use cairn_client_files::tree::image::Index;
-use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::deliver::DeliveredVersion;
 use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::spool::{Spool, SpoolFile};
-use cairn_store::digest::{BLOCK_BYTES, Digest, TableTracker};
+use cairn_store::digest::{BLOCK_BYTES, Digest};
 use cairn_store::patch::Patch;
 use cairn_store::plan::patch::is_worthwhile;
 use cairn_store::segment::Kind;
+use futures::future::OptionFuture;
+use rangemap::RangeSet;
 use tokio::runtime::Handle;
 
 use super::staged::{Content, Staged};
@@ -38,8 +41,8 @@ pub(super) struct Series {
     /// `None` until the first cut is staged, and while a directory is saved as a tar stream.
     versions: Option<Versions>,
     parent: Parent,
-    /// The checksums of the version from which the state was loaded, until the next save.
-    loaded: Option<TableTracker>,
+    /// The version from which the state was loaded, until the next cut is staged.
+    pub(super) loaded: Option<Arc<LoadedPages>>,
     /// The index of that version and the time at which its files were durable, until the next cut is staged.
     durable: Option<(Index, Duration)>,
     /// The number of cuts that were staged.
@@ -75,10 +78,9 @@ impl Series {
     /// Continues from a loaded image, whose unchanged files are in `listing`.
     pub(super) fn of_loaded(loaded: &DeliveredVersion, listing: &mut Listing) -> Option<Self> {
         let versions = Some(Versions::of_loaded(loaded.index.as_ref()?, listing)?);
-        let table = loaded.checksums.table();
         Some(Self {
             versions,
-            parent: Parent::Known(table.digest(), table.size()),
+            parent: Parent::Known(loaded.digest, loaded.size),
             has_inherited: true,
             ..Self::default()
         })
@@ -91,9 +93,12 @@ impl Series {
     }
 
     /// Continues from a loaded version, whose files may change before a mirror has them.
-    pub(super) fn set_loaded(&mut self, DeliveredVersion { checksums, index, durable_at }: DeliveredVersion) {
+    pub(super) fn set_loaded(&mut self, source: &Source, loaded: DeliveredVersion) {
+        let DeliveredVersion { digest, size, pages, index, durable_at } = loaded;
         self.inherit(index.as_ref());
-        self.loaded = Some(checksums);
+        // A smaller state is always saved whole.
+        let pages = pages.filter(|_| size > BLOCK_BYTES as u64);
+        self.loaded = pages.map(|pages| Arc::new(LoadedPages::find(source, (digest, size), pages, index.as_ref())));
         self.durable = index.zip(Some(durable_at));
     }
 
@@ -129,6 +134,9 @@ impl Series {
             true => mirror.write_tree(target.file(), is_cancelled).map(|()| None),
             false => self.write(mirror, &target, staging, newest),
         };
+        if patched.is_err() && mirror.has_missed_page() {
+            return Err(Error::new(Code::Conflict, format!("{} has changed since its cut", path.display())).into());
+        }
         let patched = patched.map_err(failed)?;
         let attributes = (kind == Kind::File).then(|| mirror.describe_file()).transpose().map_err(failed)?;
         if let Some((index, at)) = self.durable.take() {
@@ -155,7 +163,9 @@ impl Series {
         if matches!(self.parent, Parent::Unread) {
             drop(tracker.freeze(listing)?);
             listing.set_read_whole();
-            let compared = compare_with(newest, None, self.follow(listing)?, (&*listing, Kind::Tree), is_cancelled);
+            let versions = self.follow(listing)?;
+            let compared =
+                async { compare_with(newest.await?, versions, (&*listing, Kind::Tree), is_cancelled).await };
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
         Ok(())
@@ -212,18 +222,26 @@ impl Series {
         staging: &Staging<'_>,
         newest: impl Future<Output = Option<NewestVersion>>,
     ) -> io::Result<Option<Patch>> {
+        let loaded = self.loaded.take();
         let versions = self.versions.get_or_insert_with(|| Versions::new(None));
+        loaded.iter().for_each(|loaded| versions.identify(mirror, loaded));
         versions.advance(mirror).inspect_err(|_| self.parent = Parent::None)?;
         let size = versions.size();
         let may_patch = staging.takes_patches && size > BLOCK_BYTES as u64;
         if may_patch && matches!(self.parent, Parent::Unread) {
-            let compared = compare_with(
-                newest,
-                self.loaded.take(),
-                versions,
-                (&*mirror, mirror.source().kind),
-                staging.is_cancelled,
-            );
+            let compared = async {
+                let newest = newest.await;
+                // A node that is slow after a failover must not cause a whole save. It refuses a wrong parent.
+                let is_newest =
+                    |loaded: &Arc<LoadedPages>| newest.as_ref().is_none_or(|it| it.digest == loaded.digest);
+                let Some(loaded) = loaded.filter(is_newest) else {
+                    let files: (&dyn CutFiles, _) = (&*mirror, mirror.source().kind);
+                    return compare_with(newest?, versions, files, staging.is_cancelled).await;
+                };
+                OptionFuture::from(newest.map(NewestVersion::end)).await;
+                versions.set_loaded_parent(mirror, &loaded);
+                Some(Parent::Known(loaded.digest, loaded.size))
+            };
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
         let patch = patch_of(versions, self.parent).filter(|_| may_patch);
@@ -288,24 +306,17 @@ fn patch_of(versions: &Versions, parent: Parent) -> Option<Patch> {
 
 /// Makes the newest version the parent of `versions`. Returns `None` if it cannot be read, or differs too much.
 async fn compare_with(
-    newest: impl Future<Output = Option<NewestVersion>>,
-    checksums: Option<TableTracker>,
+    newest: NewestVersion,
     versions: &mut Versions,
     (files, kind): (&dyn CutFiles, Kind),
     is_cancelled: &Limit<'_>,
 ) -> Option<Parent> {
     let size = versions.size();
-    // The node would not keep a transfer open meanwhile.
-    let known =
-        checksums.and_then(|known| Some((versions.compare_checksums(files, &known, is_cancelled).ok()?, known)));
-    let newest = newest.await.filter(|newest| newest.kind == kind)?;
     let (digest, its_size) = (newest.digest, newest.size);
-    if !is_worthwhile(size.abs_diff(its_size), size) {
+    if newest.kind != kind || !is_worthwhile(size.abs_diff(its_size), size) {
         return None;
     }
-    let (found, checksums) = known.filter(|(_, known)| known.table().digest() == digest).unzip();
-    let (mut differences, blocks) = found.unwrap_or_default();
-    let mut differing: u64 = differences.iter().map(|bytes| bytes.end - bytes.start).sum();
+    let (mut differences, mut differing) = (RangeSet::new(), 0);
     let compare = |bytes: &[u8], offset| {
         for page in versions.differences(files, bytes, offset) {
             differing += page.end - page.start;
@@ -316,11 +327,11 @@ async fn compare_with(
             false => Err(io::Error::other("a patch is not needed")),
         }
     };
-    let compared = match checksums {
-        Some(checksums) => newest.read_blocks(checksums.table(), &blocks, compare).await,
-        None => newest.read(compare).await,
-    };
-    compared.inspect_err(|error| tracing::debug!("the cut is not saved as a patch: {error}")).ok()?;
+    newest
+        .read(compare)
+        .await
+        .inspect_err(|error| tracing::debug!("the cut is not saved as a patch: {error}"))
+        .ok()?;
     versions.set_parent(its_size, differences);
     Some(Parent::Known(digest, its_size))
 }

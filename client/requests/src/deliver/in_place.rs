@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client_files::blocking::blocking;
+use cairn_client_files::page_hashes::PageHashes;
 use cairn_client_files::replaced::{Replaced, put_aside};
 use cairn_client_files::temporary::discard;
 use cairn_client_files::tree::image::{Index, Update};
@@ -40,6 +41,8 @@ const SIZE_MIN: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct InPlace {
     path: PathBuf,
+    /// Keep the hash of each page that is delivered.
+    hashes_pages: bool,
     applied: Arc<Mutex<Option<Applied>>>,
     /// Held by the thread of a patch, which outlives a load that is cancelled.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -49,6 +52,7 @@ pub struct InPlace {
 #[derive(Debug)]
 pub(super) struct Applied {
     table: TableTracker,
+    pages: Option<PageHashes>,
     form: Form,
     /// The output's inode and change time after the delivery.
     stamp: Option<(u64, i64, i64)>,
@@ -57,8 +61,12 @@ pub(super) struct Applied {
 /// The knowledge of a version that its loads leave to the next owner.
 #[derive(Debug)]
 pub struct DeliveredVersion {
-    /// The verified checksums.
-    pub checksums: TableTracker,
+    /// Its digest.
+    pub digest: Digest,
+    /// Its size, in bytes.
+    pub size: u64,
+    /// The hashes of its verified pages, if they were kept.
+    pub pages: Option<PageHashes>,
     /// The index, if the version is an image.
     pub index: Option<Index>,
     /// The time before which all changes to the output are durable, since 1970.
@@ -87,9 +95,9 @@ enum Unpatched {
 }
 
 impl InPlace {
-    /// Describes the output at `path`.
-    pub fn new(path: PathBuf) -> Self {
-        Self { path, applied: Arc::default(), turn: Arc::default() }
+    /// Describes the output at `path`. With `hashes_pages`, its loads collect [`DeliveredVersion::pages`].
+    pub fn new(path: PathBuf, hashes_pages: bool) -> Self {
+        Self { path, hashes_pages, applied: Arc::default(), turn: Arc::default() }
     }
 
     /// Waits until no patch is being written.
@@ -116,10 +124,12 @@ impl InPlace {
     /// Works like [`InPlace::forget`], and returns the version in the output.
     pub async fn take_version(&self) -> Option<DeliveredVersion> {
         self.until_idle().await;
-        let Applied { table, form, stamp } = self.take()?;
+        let Applied { table, pages, form, stamp } = self.take()?;
         let (_, seconds, nanos) = stamp.unwrap_or_default();
         Some(DeliveredVersion {
-            checksums: table,
+            digest: table.table().digest(),
+            size: table.table().size(),
+            pages,
             index: if let Form::Image(index) = form { Some(index) } else { None },
             durable_at: Duration::new(seconds.try_into().unwrap_or(0), nanos.try_into().unwrap_or(0)),
         })
@@ -150,9 +160,15 @@ impl InPlace {
         torn::unmark(&self.path)
     }
 
+    /// Returns room for the hashes of a whole delivery of `size` bytes, if they are to be kept.
+    pub(super) fn new_hashes(&self, size: u64) -> Option<PageHashes> {
+        self.hashes_pages.then(PageHashes::default)?.resized(size)
+    }
+
     /// Records that a version with this table was delivered whole.
-    pub(super) fn set(&self, table: BlockTable, form: Option<Form>) {
-        *self.lock() = form.map(|form| Applied { table: TableTracker::new(table), form, stamp: stamp(&self.path) });
+    pub(super) fn set(&self, table: BlockTable, pages: Option<PageHashes>, form: Option<Form>) {
+        *self.lock() =
+            form.map(|form| Applied { table: TableTracker::new(table), pages, form, stamp: stamp(&self.path) });
     }
 
     pub(super) fn take(&self) -> Option<Applied> {
@@ -173,8 +189,8 @@ impl InPlace {
     ) -> Result<bool, Fault> {
         let (turn, runtime) = (Arc::clone(&self.turn).lock_owned().await, Handle::current());
         let patch = async move {
-            let (_turn, Applied { table, form, stamp: known }) = (turn, &mut applied);
-            let mut patching = Patching { output: &self, fetch: &mut fetch, patch, table, digest };
+            let (_turn, Applied { table, pages, form, stamp: known }) = (turn, &mut applied);
+            let mut patching = Patching { output: &self, fetch: &mut fetch, patch, table, pages, digest };
             let patched = match form {
                 // The patch to a tar stream, and to an image with another layout, has most of its bytes.
                 _ if !is_worthwhile(patching.patch.data_bytes(), patching.patch.size()) => return Ok(false),
@@ -228,6 +244,7 @@ struct Patching<'a> {
     fetch: &'a mut ChangeFetch,
     patch: Patch,
     table: &'a mut TableTracker,
+    pages: &'a mut Option<PageHashes>,
     digest: Digest,
 }
 
@@ -286,9 +303,12 @@ impl Patching<'_> {
     fn verify(
         &mut self,
         written: RangeSet<u64>,
-        read: impl FnMut(&mut [u8], u64) -> io::Result<()>,
+        mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>,
     ) -> Result<(), Unpatched> {
-        self.table.update(self.patch.size(), written.into_iter(), read)?;
+        *self.pages = self.pages.take().and_then(|pages| pages.resized(self.patch.size()));
+        self.table.update(self.patch.size(), written.into_iter(), |buffer, offset| {
+            read(buffer, offset).map(|()| self.pages.iter_mut().for_each(|pages| pages.set(offset, buffer)))
+        })?;
         if self.table.table().digest() == self.digest {
             Ok(())
         } else {

@@ -52,6 +52,7 @@ fn delivery(dir: &Path, bytes: &[u8]) -> Delivery {
         replaced: Replaced::default(),
         permissions: Permissions::default(),
         in_place: None,
+        pages: Arc::default(),
         observer: None,
     }
 }

@@ -8,7 +8,7 @@ use cairn_client_files::tree::image::Index;
 use cairn_client_files::{BUFFER_BYTES, parts};
 use cairn_client_protocol::api::Loaded;
 use cairn_client_protocol::wire::WireError;
-use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, block_len};
+use cairn_store::digest::{BlockTable, Digest};
 use cairn_store::name::Name;
 use cairn_store::patch::Patch;
 use cairn_store::segment::Kind;
@@ -61,28 +61,9 @@ impl NewestVersion {
         index
     }
 
-    /// Passes these ascending blocks to `take`, with their offsets. Fails unless they match `table`.
-    pub async fn read_blocks(
-        mut self,
-        table: &BlockTable,
-        blocks: &[u64],
-        mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let start = |index: u64| index * BLOCK_BYTES as u64;
-        let ranges = blocks.iter().map(|index| start(*index)..start(index + 1).min(table.size()));
-        let mut block = Vec::new();
-        let collect = |bytes: &[u8], offset: u64| {
-            let index = offset / BLOCK_BYTES as u64;
-            block.extend_from_slice(bytes);
-            if block.len() == block_len(table.size(), index) {
-                table.verify(index, &block)?;
-                take(block.drain(..).as_slice(), start(index)).map_err(WireError::Io)?;
-            }
-            Ok(())
-        };
-        self.fetch.read::<FetchError>(ranges, collect).await.map_err(io::Error::other)?;
+    /// Ends the transfer without reading the version.
+    pub async fn end(self) {
         self.fetch.end().await;
-        Ok(())
     }
 
     /// Passes all bytes to `take`, in parts and with their offsets. They are verified only if this succeeds. Fails for a

@@ -175,7 +175,7 @@ impl Saves {
         SaveProgress::Pending
     }
 
-    /// Takes another cut, because the application has saved a version that may be newer than the last one.
+    /// Takes another cut, because the application has overtaken the last one.
     pub(super) fn cut_again(
         &mut self,
         context: &mut Context<'_>,

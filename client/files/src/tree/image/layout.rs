@@ -74,6 +74,13 @@ impl<K: Copy + Eq + Hash> Layout<K> {
         layout
     }
 
+    /// Gives an inherited file its key before the first update, so that it keeps its pages under another name.
+    pub fn identify(&mut self, path: &[u8], key: K) {
+        if !self.files.contains_key(&key) {
+            self.files.extend(self.inherited.remove(path).map(|placement| (key, placement)));
+        }
+    }
+
     /// Returns the index.
     pub fn index(&self) -> &[u8] {
         &self.index
