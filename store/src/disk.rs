@@ -88,7 +88,7 @@ pub use system::{Appender, FileSystem, Names, NewFile, Overwriter};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};
 pub use write::SegmentWriter;
-pub use write_back::{check_write_back, take_write_error};
+pub use write_back::{await_write_back, check_write_back, start_write_back, take_write_error};
 
 /// Random read access to a spool file or a copy.
 ///

@@ -13,7 +13,7 @@
 //! - `atomic_file`: creates a file or a directory beside its destination, and then renames it;
 //! - [`replaced`]: keeps the content that it replaces;
 //! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete;
-//! - `sibling`: the names of such markers and copies.
+//! - `sibling`: the names of such markers and copies; `write_behind`: keeps the disk's queue short.
 //!
 //! `blocking` runs such work on a thread that does not outlive its caller, and [`abandonable`] on one that may.
 
@@ -31,6 +31,7 @@ pub mod synced;
 pub mod temporary;
 pub mod torn;
 pub mod tree;
+mod write_behind;
 pub mod writers;
 
 use std::fs::{self, File};

@@ -8,7 +8,6 @@ use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::fault::{Cause, FileFault};
@@ -23,6 +22,7 @@ use super::extent::{self, Extent};
 use super::owner::Owner;
 use super::{DEPTH_MAX, appendix};
 use crate::BUFFER_BYTES;
+use crate::write_behind::WriteBehind;
 
 /// Unpacks `stream` into the empty directory `root`. `root_path` is used in error messages.
 pub fn unpack(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path) -> Result<(), FileFault> {
@@ -39,6 +39,7 @@ pub fn unpack_as(stream: &mut dyn Read, root: &OwnedFd, root_path: &Path, owner:
         levels: Vec::new(),
         restorer: Restorer::new(owner),
         buffer: vec![0; BUFFER_BYTES],
+        writes: WriteBehind::default(),
     };
     let (mut extras, mut root) = (Extras::default(), Some(root));
     for read in archive.entries().map_err(broken)?.raw(true) {
@@ -76,6 +77,7 @@ struct Unpacker<'a> {
     levels: Vec<FillingDirectory>,
     restorer: Restorer,
     buffer: Vec<u8>,
+    writes: WriteBehind,
 }
 
 /// A directory that is being filled. Its attributes and time are set once it is complete.
@@ -200,7 +202,7 @@ impl Unpacker<'_> {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     Err(error) => return Err(broken(error)),
                 };
-                let written = file.write_all_at(buffer.get(..length).unwrap_or_default(), at);
+                let written = self.writes.write(file, buffer.get(..length).unwrap_or_default(), at);
                 written.map_err(|error| self.failed(&entry.path, &error))?;
                 at += length as u64;
             }

@@ -26,6 +26,7 @@ use crate::tree::entry::shown;
 use crate::tree::owner::Owner;
 use crate::tree::sync::{SYNCED_ALONE_MAX, sync_tree};
 use crate::tree::unpack::{c_string, open_folder, split, times};
+use crate::write_behind::WriteBehind;
 
 /// A directory that is being updated.
 pub struct Update<'a> {
@@ -39,6 +40,7 @@ pub struct Update<'a> {
     /// The bytes of the new image that files lack because they had another place, or none, in the old one.
     missing: RangeSet<u64>,
     restorer: Restorer,
+    writes: WriteBehind,
 }
 
 impl<'a> Update<'a> {
@@ -51,8 +53,8 @@ impl<'a> Update<'a> {
         new: &'a Index,
     ) -> Result<Self, FileFault> {
         let (tree, origins) = (Tree { root, root_path, folder: None }, origins(old, new));
-        let (touched, missing) = Default::default();
-        let mut update = Self { tree, old, new, origins, touched, missing, restorer: Restorer::new(owner) };
+        let (touched, missing, writes) = Default::default();
+        let mut update = Self { tree, old, new, origins, touched, missing, restorer: Restorer::new(owner), writes };
         let heirs: HashMap<usize, &Entry> =
             update.origins.iter().zip(new.entries()).filter_map(|(origin, heir)| Some(((*origin)?, heir))).collect();
         for (number, entry) in old.entries().iter().enumerate().rev() {
@@ -79,7 +81,8 @@ impl<'a> Update<'a> {
         for place in new.places(at..at + bytes.len() as u64) {
             let Some(entry) = new.entries().get(place.entry) else { continue };
             let part = bytes.get(within(&place.bytes, at)).unwrap_or_default();
-            let written = self.touch(place.entry, entry).and_then(|file| file.write_all_at(part, place.offset));
+            let written =
+                self.touch(place.entry, entry).and_then(|file| self.writes.write(&file, part, place.offset));
             written.map_err(|error| self.tree.failed(entry, &error))?;
         }
         Ok(())
