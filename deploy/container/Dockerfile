@@ -11,11 +11,11 @@ FROM $BASE
 RUN groupadd --gid 10001 cairn \
     && useradd --uid 10001 --gid cairn --home-dir /var/lib/cairn --shell /usr/sbin/nologin cairn
 
-# Global storage in an object store needs the certificates. The package's configuration would name every node after
-# the build's host.
+# Global storage in an object store needs the certificates, and --sync needs fuse3. The package's configuration would
+# name every node after the build's host.
 RUN --mount=type=bind,target=/packages \
     apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates "$(ls -v /packages/cairn_*.deb | tail -n 1)" \
+    && apt-get install -y --no-install-recommends ca-certificates fuse3 "$(ls -v /packages/cairn_*.deb | tail -n 1)" \
     && rm -rf /var/lib/apt/lists/* /etc/cairn/cairnd.toml
 
 USER 10001:10001

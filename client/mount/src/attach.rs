@@ -28,6 +28,8 @@ use super::{caller, wait_until};
 
 const DEVICE: &str = "/dev/fuse";
 const HELPER: &str = "fusermount3";
+/// The helper's profile, which Ubuntu has since 25.04.
+const HELPER_PROFILE: &str = "/etc/apparmor.d/fusermount3";
 /// Mount options with which the files' modes decide about access.
 const FOR_ALL_USERS: &str = "default_permissions,allow_other";
 const FOR_ONE_USER: &str = "default_permissions";
@@ -35,7 +37,8 @@ const FOR_ONE_USER: &str = "default_permissions";
 const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without a reply after which a mount counts as hung. A dead mount fails immediately.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const SANDBOX_HINT: &str = "start a container with `--device /dev/fuse --cap-add SYS_ADMIN`, or give a systemd \
+const SANDBOX_HINT: &str = "start a container with `--device /dev/fuse --cap-add SYS_ADMIN` and, under AppArmor, \
+                            `--security-opt apparmor=unconfined`; or give a systemd \
                             service `Wants=cairn-mount.socket` and the group cairn";
 
 /// One of Cairn's mounts.
@@ -303,6 +306,11 @@ fn explain(path: &Path, error: &io::Error) -> FileFault {
     } else if rustix::thread::no_new_privs() == Ok(true) {
         refusal(path, "fusermount3 cannot gain its privileges, because no_new_privs is set")
             .hint(format!("{SANDBOX_HINT}; or start a container without no-new-privileges"))
+    } else if Path::new(HELPER_PROFILE).exists() {
+        refusal(path, &Cause(error).to_string()).hint(format!(
+            "AppArmor allows only the mount points in {HELPER_PROFILE}: choose one that this user may write to, or use \
+             `cairn service add`"
+        ))
     } else {
         refusal(path, &Cause(error).to_string())
             .hint(format!("check that this user may write to the directory; {SANDBOX_HINT}"))
