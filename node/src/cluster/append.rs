@@ -130,6 +130,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::Measured { .. }
         | Command::LoseObject { .. }
         | Command::Renew { .. }
+        | Command::Revive { .. }
         | Command::Lapse { .. }
         | Command::Release { .. }
         | Command::Raise { .. }

@@ -65,6 +65,7 @@ fn needs<'a>(state: &'a State, command: &'a Command) -> (&'static [Right], Optio
         Command::Claim { segment, .. }
         | Command::Lease { segment, .. }
         | Command::Renew { segment, .. }
+        | Command::Revive { segment, .. }
         | Command::Release { segment, .. } => (&[Right::Claim], segment),
         Command::Report { segment, .. } => (&[Right::Save, Right::Claim], segment),
         Command::Unregister { segment, .. } => (&[Right::Rm], segment),

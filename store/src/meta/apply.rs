@@ -120,6 +120,7 @@ impl State {
                 self.claim(request, Seen { segment: *segment, epoch: *epoch, head: *head }, *node, Some(*span), now)
             }
             Command::Renew { segment, epoch, .. } => self.renew(*segment, *epoch),
+            Command::Revive { segment, epoch, span, .. } => self.revive(*segment, *epoch, *span),
             Command::Lapse { segment } => self.lapse(*segment),
             Command::Release { segment, epoch, .. } => self.release(*segment, *epoch, now),
             Command::Unregister { segment, scope, .. } => self.unregister(*segment, *scope),

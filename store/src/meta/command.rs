@@ -437,4 +437,15 @@ pub enum Command {
     },
     /// Opens, folds or closes a commit log. Since level 5.
     Log(LogCommand),
+    /// Renews the owner's lease even if it has expired, provided that its ownership has never ended (R5). Since level 5.
+    Revive {
+        /// The client's request. Each attempt has a new one.
+        request: Request,
+        /// The segment.
+        segment: SegmentId,
+        /// The owner's epoch.
+        epoch: Epoch,
+        /// The duration of a new lease.
+        span: Duration,
+    },
 }

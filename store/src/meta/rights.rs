@@ -132,6 +132,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         Command::Claim { segment, .. }
         | Command::Lease { segment, .. }
         | Command::Renew { segment, .. }
+        | Command::Revive { segment, .. }
         | Command::Release { segment, .. } => Need::Segment(Right::Claim, *segment),
         Command::Log(LogCommand::Open { segment, .. }) => Need::Segment(Right::Save, *segment),
         Command::Report { segment, report, .. } => Need::Segment(report.right(), *segment),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_store::application::Report;
-use cairn_store::id::{NodeId, RequestId};
+use cairn_store::id::{NodeId, RequestId, SegmentId};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
@@ -104,6 +104,23 @@ pub enum FormerOwner {
     /// It is dead or cut off, has nothing to save, or may not own the name.
     #[default]
     Gone,
+}
+
+/// A request to renew a lease that may have expired. The reply is the duration of the lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReviveLease {
+    /// The id, which is new for each attempt.
+    pub request: RequestId,
+    /// The segment's name.
+    pub name: Name,
+    /// The registration that the agent has claimed. A later one may reach the same epoch.
+    pub segment: SegmentId,
+    /// The agent's epoch.
+    pub epoch: Epoch,
+    /// The duration of a new lease.
+    pub span: Duration,
+    /// Longest time to wait for a quorum.
+    pub wait: Duration,
 }
 
 /// A request to close the commit log of an epoch, if it is open.

@@ -59,6 +59,7 @@ macro_rules! with_calls {
 
             // Agents
             agent::SendReport => "send_report" -> bool, changes;
+            agent::ReviveLease => "revive_lease" -> Duration, changes;
             agent::CloseLog => "close_log" -> api::agent::ClosedLog, changes;
             agent::ShowSituation => "show_situation" -> api::agent::Situation, reads;
             agent::ShowFormerOwner => "show_former_owner" -> api::agent::FormerOwner, reads;

@@ -1,6 +1,6 @@
 //! The requests about segments, each with the right that it needs.
 
-use cairn_client_protocol::api::agent::{CloseLog, SendReport, ShowFormerOwner, ShowSituation};
+use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowFormerOwner, ShowSituation};
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
@@ -123,6 +123,13 @@ impl Handle for RenewRequest {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
         let asked = service.change_of("renew", &[Right::Claim], &self.name, &mut self.request);
         service.guard(asked, service.renew_lease(self)).await
+    }
+}
+
+impl Handle for ReviveLease {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("renew", &[Right::Claim], &self.name, &mut self.request);
+        service.guard(asked, service.revive_lease(self)).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_client_protocol::api::agent::ReviveLease;
 use cairn_client_protocol::api::{
     ClaimRequest, Claimed, Code, Error, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest,
 };
@@ -127,6 +128,15 @@ impl Service {
         let what = format!("renew {epoch}");
         let renew = |request, segment| Command::Renew { request, segment, epoch };
         match self.change(&name, id, &what, wait, renew).await? {
+            Outcome::Renewed { span } => Ok(span),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    pub(crate) async fn revive_lease(&self, request: ReviveLease) -> Result<Duration, Error> {
+        let ReviveLease { request: id, wait, name, segment, epoch, span } = request;
+        let revive = |request, _| Command::Revive { request, segment, epoch, span };
+        match self.change(&name, id, &format!("revive {epoch}"), wait, revive).await? {
             Outcome::Renewed { span } => Ok(span),
             other => Err(unexpected(&other)),
         }

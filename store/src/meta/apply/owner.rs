@@ -138,6 +138,21 @@ impl State {
         Ok(Outcome::Renewed { span: lease.span })
     }
 
+    /// Every claim and rollback raises the epoch, and a release removes the owner. Without those, no other node has used
+    /// the name since the lease expired.
+    pub(super) fn revive(&mut self, id: SegmentId, epoch: Epoch, span: Duration) -> Reply {
+        if !(LEASE_MIN..=LEASE_MAX).contains(&span) {
+            return Err(Rejection::OutOfBounds("the lease".into()));
+        }
+        match self.renew(id, epoch) {
+            Err(Rejection::NoLease) if self.segment(id)?.owner.is_some() => {
+                self.leases.insert(id, Lease::given(self.time, span));
+                Ok(Outcome::Renewed { span })
+            }
+            reply => reply,
+        }
+    }
+
     pub(super) fn lapse(&mut self, id: SegmentId) -> Reply {
         if self.lease(id).is_some() {
             return Err(Rejection::NotLapsed);

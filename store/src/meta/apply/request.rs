@@ -16,6 +16,7 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
         | Command::Claim { request, .. }
         | Command::Lease { request, .. }
         | Command::Renew { request, .. }
+        | Command::Revive { request, .. }
         | Command::Release { request, .. }
         | Command::Unregister { request, .. }
         | Command::Pin { request, .. }
@@ -70,9 +71,11 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
 /// Returns the size of the request table at which this command is rejected (R6).
 pub(crate) fn room_for(command: &Command) -> usize {
     match command {
-        Command::Claim { .. } | Command::Lease { .. } | Command::Renew { .. } | Command::Release { .. } => {
-            REQUESTS_MAX
-        }
+        Command::Claim { .. }
+        | Command::Lease { .. }
+        | Command::Renew { .. }
+        | Command::Revive { .. }
+        | Command::Release { .. } => REQUESTS_MAX,
         // An operator must be able to revoke the key that fills the table.
         Command::Access(_) => REQUESTS_MAX + KEYS_MAX,
         _ => REQUESTS_MAX - REQUESTS_RESERVED,
@@ -93,6 +96,7 @@ pub(super) fn fingerprint(command: &Command) -> u64 {
         Command::Claim { segment, node, .. } => format!("claim {segment} {node}"),
         Command::Lease { segment, node, span, .. } => format!("lease {segment} {node} {span:?}"),
         Command::Renew { segment, epoch, .. } => format!("renew {segment} {epoch}"),
+        Command::Revive { segment, epoch, span, .. } => format!("revive {segment} {epoch} {span:?}"),
         Command::Release { segment, epoch, .. } => format!("release {segment} {epoch}"),
         Command::Unregister { segment, scope, .. } => format!("unregister {segment} {scope:?}"),
         Command::Pin { segment, version, .. } => format!("pin {segment} {version}"),

@@ -17,6 +17,7 @@ impl Command {
             Self::Report { .. } | Self::FirstTree { .. } => Level::APPLICATIONS,
             Self::Unregister { scope: Scope::IfNewest(_), .. } => Level::CONDITIONAL_REMOVAL,
             Self::Log(_) => Level::COMMIT_LOGS,
+            Self::Revive { .. } => Level::REVIVAL,
             Self::Admit { .. } => Level(3),
             // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }

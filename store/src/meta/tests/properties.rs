@@ -358,6 +358,7 @@ fn request(command: &Command) -> Option<(RequestId, LogTime)> {
         | Command::Claim { request, .. }
         | Command::Lease { request, .. }
         | Command::Renew { request, .. }
+        | Command::Revive { request, .. }
         | Command::Release { request, .. }
         | Command::Unregister { request, .. }
         | Command::Pin { request, .. }

@@ -398,5 +398,6 @@ fn number(command: &Command) -> usize {
         Command::Report { .. } => 42,
         Command::FirstTree { .. } => 43,
         Command::Log(_) => 44,
+        Command::Revive { .. } => 45,
     }
 }

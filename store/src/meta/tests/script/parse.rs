@@ -206,6 +206,12 @@ pub(super) fn command(
             segment: ids::segment(words.id("segment", 'S')),
             epoch: Epoch(words.number("epoch", "1")),
         },
+        "revive" => Command::Revive {
+            request: words.request(now),
+            segment: ids::segment(words.id("segment", 'S')),
+            epoch: Epoch(words.number("epoch", "1")),
+            span: Duration::from_millis(words.number("lease", "5000")),
+        },
         "steer" => Command::Steer(steer::command(words, now, backup)),
         "lapse" => Command::Lapse { segment: ids::segment(words.id("segment", 'S')) },
         "release" => Command::Release {
