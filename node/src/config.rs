@@ -202,6 +202,7 @@ impl Config {
             zone => zone.to_owned(),
         };
         let capacity = match values.text("node.capacity")? {
+            _ if values.text("node.role")? == "witness" => Some(0),
             "" => None,
             _ => Some(values.parse("node.capacity", size::parse)?),
         };
@@ -442,8 +443,8 @@ fn switch(text: &str) -> Result<bool, &'static str> {
 fn role(text: &str) -> Result<Role, &'static str> {
     match text {
         "executor" => Ok(Role::Executor),
-        "storage" => Ok(Role::Storage),
-        _ => Err("write \"executor\" or \"storage\""),
+        "storage" | "witness" => Ok(Role::Storage),
+        _ => Err("write \"executor\", \"storage\" or \"witness\""),
     }
 }
 

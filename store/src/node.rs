@@ -50,6 +50,14 @@ pub struct Profile {
     pub capacity: u64,
 }
 
+impl Profile {
+    /// Returns whether the node only votes. Released clients cannot read another [`Role`], so a witness is a storage node
+    /// without capacity.
+    pub fn is_witness(&self) -> bool {
+        self.role == Role::Storage && self.capacity == 0
+    }
+}
+
 /// A node's name: 1–63 characters from `[A-Za-z0-9._-]`, starting with a letter or a digit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -137,6 +137,8 @@ pub struct SaveOptions<S = Source> {
     pub may_degrade: bool,
     /// With `may_degrade`, still fail unless another node has a durable copy.
     pub needs_replica: bool,
+    /// With `may_degrade`, need no replica while all nodes that could hold one are down.
+    pub allows_single_copy: bool,
     /// The entries to save if the source is a directory.
     pub selection: Selection,
     /// Keep as many versions as before. `keep` then applies only to a new name, or if the node runs
@@ -175,6 +177,7 @@ impl<S> SaveOptions<S> {
             observer: None,
             may_degrade: false,
             needs_replica: false,
+            allows_single_copy: false,
             selection: Selection::default(),
             keep_as_before: false,
             attributes: None,
@@ -203,6 +206,7 @@ impl<S> SaveOptions<S> {
             observer: self.observer,
             may_degrade: self.may_degrade,
             needs_replica: self.needs_replica,
+            allows_single_copy: self.allows_single_copy,
             selection: self.selection,
             keep_as_before: self.keep_as_before,
             attributes: self.attributes,
@@ -268,6 +272,7 @@ impl SaveOptions<()> {
             copies_newest: false,
             may_degrade: self.may_degrade,
             needs_replica: self.needs_replica,
+            allows_single_copy: self.allows_single_copy,
             parent: self.parent,
             base: self.base.clone(),
         };

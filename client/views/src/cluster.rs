@@ -29,9 +29,14 @@ pub(super) struct Node<'a> {
     bytes: u64,
     capacity: u64,
     last_seen_ms: Option<u64>,
+    witness: bool,
 }
 
 impl<'a> Node<'a> {
+    fn role_text(&self) -> String {
+        if self.witness { "witness".into() } else { self.role.to_string() }
+    }
+
     fn new(node: &'a api::NodeInfo, draining: Option<bool>) -> Self {
         Self {
             id: node.id,
@@ -48,6 +53,7 @@ impl<'a> Node<'a> {
             bytes: node.bytes,
             capacity: node.capacity,
             last_seen_ms: node.last_seen_ms,
+            witness: node.role == Role::Storage && node.capacity == 0,
         }
     }
 
@@ -81,7 +87,7 @@ impl View for OneNode<'_> {
         facts([
             ("name", node.name.to_string()),
             ("id", node.id.0.to_string()),
-            ("role", node.role.to_string()),
+            ("role", node.role_text()),
             ("zone", escaped(node.zone)),
             ("state", node.state()),
             ("voter", yes_or(node.voter)),
@@ -117,7 +123,7 @@ impl View for Nodes<'_> {
         let rows = self.nodes.iter().map(|n| {
             [
                 n.name.to_string(),
-                n.role.to_string(),
+                n.role_text(),
                 escaped(n.zone),
                 n.state(),
                 yes_or(n.voter),

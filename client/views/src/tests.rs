@@ -266,7 +266,7 @@ fn nodes_and_the_cluster_print_every_key() {
     let expected = json!({"nodes": [{
         "id": 1, "name": "n1", "role": "storage", "zone": "z", "state": "draining", "draining": true, "voter": true,
         "leader": false, "endpoint": "h:1", "data_endpoint": "h:2", "copies": 3, "bytes": 4, "capacity": 5,
-        "last_seen_ms": null,
+        "last_seen_ms": null, "witness": false,
     }]});
     let infos = [info];
     assert_eq!(json(&Nodes::new(&infos, &[Some(true)])), expected);

@@ -26,7 +26,11 @@ const fn key(name: &'static str, default: Option<&'static str>, about: &'static 
 /// All keys, in the order of the example file.
 pub const KEYS: &[ConfigKey] = &[
     key("node.name", None, "the node's name, unique in the cluster"),
-    key("node.role", Some("executor"), "\"executor\" to run applications, or \"storage\" to only hold copies"),
+    key(
+        "node.role",
+        Some("executor"),
+        "\"executor\" to run applications, \"storage\" to only hold copies, or \"witness\" to only vote",
+    ),
     key("node.zone", Some(""), "the failure domain; by default one zone per node"),
     key("node.dir", None, "the data directory, relative to the configuration file"),
     key("node.capacity", Some(""), "the space for copies, in bytes; by default the size of the file system"),

@@ -97,6 +97,7 @@ impl Service {
         let begin = |meter: Arc<Meter>| async move {
             let (Service { core, caller }, begun) = (&service, service.core.env.clock.now());
             let _job = caller.job_share()?;
+            let request = SaveRequest { replicas: replicas_in(&core.now().state, &request, &details), ..request };
             let inline = inline.map(Bytes::from_owner);
             let save =
                 Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, inline, meter };
@@ -113,6 +114,16 @@ impl Service {
         };
         self.core.requests.saves.run(&self.core.env, id, format!("{asked:?}"), begin).await
     }
+}
+
+/// Returns the replicas that a version should have. A cluster with a witness is meant to be small, so a default save there
+/// asks for no more than it can ever get.
+fn replicas_in(state: &State, request: &SaveRequest, details: &SaveDetails) -> u8 {
+    let holders = state.members.values().filter(|member| !member.profile.is_witness()).count();
+    if !details.may_degrade || holders == state.members.len() {
+        return request.replicas;
+    }
+    request.replicas.min(u8::try_from(holders.saturating_sub(1).max(1)).unwrap_or(u8::MAX))
 }
 
 /// The segment that a save writes to, and whether this save registered it.
@@ -294,8 +305,10 @@ impl Save {
     /// Returns the acknowledgement to wait for. A draining member is about to leave, and takes no copies.
     fn ack(&self, state: &State) -> Ack {
         let SaveRequest { ack, replicas, .. } = *self.request;
-        let others = state.members.values().filter(|member| member.id != self.core.me() && !member.draining).count();
-        let others = others.max(self.details.needs_replica.into());
+        let others = state.members.values().filter(|member| member.id != self.core.me() && !member.draining);
+        let others: Vec<_> = others.filter(|member| !member.profile.is_witness()).collect();
+        let is_alone = self.details.allows_single_copy && !others.iter().any(|member| member.up);
+        let others = if is_alone { 0 } else { others.len().max(self.details.needs_replica.into()) };
         if self.details.may_degrade { attainable(ack, replicas, others) } else { ack }
     }
 

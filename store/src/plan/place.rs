@@ -106,6 +106,7 @@ pub fn unable(candidates: &[Candidate], wish: &Wish) -> Unable {
     let mut unable = Unable::default();
     for candidate in candidates.iter().filter(|candidate| Some(candidate.node) != wish.owner) {
         match candidate {
+            Candidate { capacity: 0, .. } => {}
             Candidate { up: false, .. } => unable.down += 1,
             Candidate { draining: true, .. } => unable.draining += 1,
             candidate if !has_room(candidate, wish) => unable.full += 1,
@@ -124,9 +125,10 @@ fn usable(candidate: &Candidate, wish: &Wish) -> bool {
         && has_room(candidate, wish)
 }
 
+/// A witness has no room even for an empty copy.
 fn has_room(candidate: &Candidate, wish: &Wish) -> bool {
     (wish.is_patch && wish.holders.contains(&candidate.node))
-        || candidate.bytes.saturating_add(wish.size) <= candidate.capacity
+        || candidate.bytes.saturating_add(wish.size).max(1) <= candidate.capacity
 }
 
 /// Compares the fractions of their capacity that both nodes would use, without rounding.

@@ -234,6 +234,7 @@ fn json_output_has_exactly_the_documented_keys() {
         "bytes",
         "capacity",
         "last_seen_ms",
+        "witness",
     ];
     for node in nodes["nodes"].as_array().unwrap() {
         same_keys(node, &of_node);

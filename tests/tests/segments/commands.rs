@@ -231,7 +231,7 @@ fn nodes_and_cluster_print_their_keys() {
     for node in nodes {
         assert_keys(
             node,
-            "id name role zone state draining voter leader endpoint data_endpoint copies bytes capacity last_seen_ms",
+            "id name role zone state draining voter leader endpoint data_endpoint copies bytes capacity last_seen_ms witness",
         );
         let process = cluster.node(node["name"].as_str().unwrap());
         assert_eq!((&node["endpoint"], &node["data_endpoint"]), (&process.endpoint.into(), &process.data.into()));
@@ -247,7 +247,7 @@ fn nodes_and_cluster_print_their_keys() {
     let shown = shown["nodes"].as_array().and_then(|nodes| nodes.first()).expect("one node");
     assert_keys(
         shown,
-        "id name role zone state draining voter leader endpoint data_endpoint copies bytes capacity last_seen_ms",
+        "id name role zone state draining voter leader endpoint data_endpoint copies bytes capacity last_seen_ms witness",
     );
     assert_eq!((&shown["name"], &shown["role"]), (&"s1".into(), &"storage".into()));
 

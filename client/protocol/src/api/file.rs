@@ -105,6 +105,9 @@ pub struct SaveDetails {
     /// With `may_degrade`, still wait for one replica.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_replica: bool,
+    /// With `may_degrade`, wait for no replica while all nodes that could hold one are down.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allows_single_copy: bool,
     /// Whether the content is an empty patch that applies to the newest version, even if that is no longer `parent`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub copies_newest: bool,

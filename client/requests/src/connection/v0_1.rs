@@ -30,8 +30,14 @@ pub(super) fn request(name: &str, body: Value, is_first_release: bool) -> Option
     let request = match name {
         Save::NAME => {
             let Save { save, details, inline: None, .. } = parse(body).ok()? else { return None };
-            let details =
-                SaveDetails { is_private: false, may_degrade: false, needs_replica: false, base: None, ..details };
+            let details = SaveDetails {
+                is_private: false,
+                may_degrade: false,
+                needs_replica: false,
+                allows_single_copy: false,
+                base: None,
+                ..details
+            };
             let fits = details == SaveDetails::default() || is_first_release && !details.pin;
             return fits.then_some(Old::Save { request: save });
         }

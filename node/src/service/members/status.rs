@@ -103,7 +103,8 @@ impl Service {
                 reasons.push(format!("node {name} is down{why}"));
             }
             let used = state.used_bytes(member.id);
-            if used.saturating_mul(100) >= member.profile.capacity.saturating_mul(FULL_PERCENT) {
+            let is_full = used.saturating_mul(100) >= member.profile.capacity.saturating_mul(FULL_PERCENT);
+            if is_full && (used > 0 || !member.profile.is_witness()) {
                 reasons.push(format!("node {name} is full: {used} of {} bytes", member.profile.capacity));
             }
         }
