@@ -102,6 +102,10 @@ tests:
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="moved_aside"}', values: 3x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="fragile_quorum"}', values: 4x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="rarely_syncs"}', values: 5x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="unfenced"}', values: 6x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="unsaved_volume"}', values: 7x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="settings_differ"}', values: 8x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="single_copy"}', values: 9x6 }
     alert_rule_test:
       - { alertname: CairnAppNoVersion, eval_time: 4m, exp_alerts: [] }
       - alertname: CairnAppBypass
@@ -134,3 +138,23 @@ tests:
         exp_alerts:
           - exp_labels: { job: a, severity: warning }
             exp_annotations: { summary: "Uploads to global storage are behind. See `cairn global status`." }
+      - alertname: CairnAppUnfenced
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations: { summary: "Applications whose containers could run twice: 6. See `cairn apps`." }
+      - alertname: CairnAppUnsavedVolume
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications that write to a volume outside their state: 7. See `cairn apps`." }
+      - alertname: CairnAppSettingsDiffer
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Services with different settings on two machines: 8. See `cairn apps`." }
+      - alertname: CairnAppSingleCopy
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations: { summary: "Applications that continue with a single copy: 9. See `cairn apps`." }

@@ -133,6 +133,34 @@ groups:
         annotations:
           summary: "Applications under --sync that hardly ever sync: {{ $value }}. See `cairn apps`."
 
+      - alert: CairnAppUnfenced
+        expr: max by (job) (cairn_apps_warnings{type="unfenced"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Applications whose containers could run twice: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppUnsavedVolume
+        expr: max by (job) (cairn_apps_warnings{type="unsaved_volume"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications that write to a volume outside their state: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppSettingsDiffer
+        expr: max by (job) (cairn_apps_warnings{type="settings_differ"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Services with different settings on two machines: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppSingleCopy
+        expr: max by (job) (cairn_apps_warnings{type="single_copy"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Applications that continue with a single copy: {{ $value }}. See `cairn apps`."
+
       - alert: CairnAgentCannotSave
         # Nodes of 0.2.0 report only this. It also names the machine.
         expr: cairn_agents_overdue > 0

@@ -166,6 +166,9 @@ impl<'a, H: Host> Driver<'a, H> {
             } else if !was_owner {
                 self.damage.begin(host.until_damaged());
             }
+            if let Some((keeper, segment)) = self.keeper.as_ref().zip(self.machine.segment()) {
+                keeper.set_segment(segment);
+            }
         }
     }
 
@@ -414,6 +417,8 @@ impl<'a, H: Host> Driver<'a, H> {
         match message {
             GuardMessage::Started { pid } => Event::Started(pid),
             GuardMessage::Stopping => Event::Late,
+            GuardMessage::Frozen => Event::Frozen,
+            GuardMessage::Thawed => Event::Thawed,
             GuardMessage::Failed(why) => {
                 self.end_run().await;
                 Event::NotStarted(why)

@@ -159,6 +159,10 @@ pub enum GuardMessage {
     },
     /// The lease was not renewed in time, so the command is being sent its stop signal.
     Stopping,
+    /// The lease was not renewed in time. The command cannot run until the next term.
+    Frozen,
+    /// The frozen command is about to run again.
+    Thawed,
     /// The command and all its descendants have exited.
     Ended(Ended),
     /// The command could not be started.

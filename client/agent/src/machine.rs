@@ -56,6 +56,7 @@ mod saves;
 mod saving;
 mod settings;
 mod standby;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod transition;

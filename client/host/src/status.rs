@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_client_agent::driver::AgentConfig;
 use cairn_client_agent::machine::{Machine, Observed, Status};
 use cairn_client_protocol::lease::Moment;
-use cairn_client_protocol::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, StatusFile};
+use cairn_client_protocol::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, Setup, StatusFile};
 use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
@@ -162,13 +162,16 @@ impl StatusWriter {
                 is_returning: command.is_returning,
                 is_managed: command.is_managed,
                 is_exiting: command.is_exiting,
+                takeover: command.takeover,
             }),
             evidence: Evidence {
                 proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
                 bypass: self.method.upgrade().and_then(|method| method.bypass()),
                 moved_aside: moved_aside.map(|path| path.display().to_string()),
                 rarely_syncs: self.sync_habit.is_rare(),
+                unsaved_volume: None,
             },
+            setup: Setup::default(),
         }
     }
 }

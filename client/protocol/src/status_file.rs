@@ -17,6 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,13 +30,19 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::api::apps::Check;
+use crate::api::apps::{Check, Mode, Takeover};
 
 /// Size of a status file, in bytes.
 pub const FILE_BYTES: usize = 4096;
 /// Maximum length of a reason, in bytes. [`AgentStatus::encode`] truncates longer ones and [`AgentStatus::decode`]
 /// rejects them.
 pub const REASON_BYTES_MAX: usize = 1024;
+/// Length of a reason, in bytes, with which every status fits into its file.
+const SHORT_REASON_BYTES: usize = 256;
+/// Maximum length of the JSON line, in bytes. The rest of the file is for the first line.
+const JSON_BYTES_MAX: usize = FILE_BYTES - 32;
+/// Maximum number of [`Setup::addresses`].
+pub const ADDRESSES_MAX: usize = 8;
 /// Maximum length of a path in [`Evidence`], in bytes.
 const PATH_BYTES_MAX: usize = 160;
 /// Maximum number of status files that [`read_all`] reads.
@@ -83,6 +90,24 @@ pub struct AgentStatus {
     pub activity: Option<Activity>,
     /// The agent's evidence. An agent before release 0.4.0 has none.
     pub evidence: Evidence,
+    /// The agent's settings. An agent before release 0.4.0 reports none.
+    pub setup: Setup,
+}
+
+/// The facts that stay the same while an agent runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Setup {
+    /// The way in which the state is saved.
+    pub mode: Option<Mode>,
+    /// The values of `--address`.
+    pub addresses: Vec<IpAddr>,
+    /// Whether the command starts containers that the agent cannot stop.
+    pub is_unfenced: bool,
+    /// Whether the agent has `--allow-single-copy`.
+    pub allows_single_copy: bool,
+    /// The checksum of the arguments of `cairn service add`, if that has installed the agent.
+    pub checksum: Option<u32>,
 }
 
 /// The facts that show whether the application's writes are safe.
@@ -97,13 +122,20 @@ pub struct Evidence {
     pub moved_aside: Option<String>,
     /// Whether the command runs with `--sync`, and writes but hardly ever calls fsync.
     pub rarely_syncs: bool,
+    /// A volume outside the state to which a container has written.
+    pub unsaved_volume: Option<String>,
 }
 
 impl Evidence {
     /// Returns the evidence with paths that are short and safe to print.
     fn printable(&self) -> Self {
         let path = |path: &Option<String>| path.as_deref().map(|path| one_line(path, PATH_BYTES_MAX));
-        Self { bypass: path(&self.bypass), moved_aside: path(&self.moved_aside), ..*self }
+        Self {
+            bypass: path(&self.bypass),
+            moved_aside: path(&self.moved_aside),
+            unsaved_volume: path(&self.unsaved_volume),
+            ..*self
+        }
     }
 }
 
@@ -134,6 +166,9 @@ pub struct Activity {
     pub is_managed: bool,
     /// Whether the agent is on its way to exit.
     pub is_exiting: bool,
+    /// The takeover with which this ownership has begun, if the agent stood by before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub takeover: Option<Takeover>,
 }
 
 /// The stage of an agent's life cycle.
@@ -163,6 +198,7 @@ impl AgentStatus {
             reason: None,
             activity: None,
             evidence: Evidence::default(),
+            setup: Setup::default(),
         }
     }
 
@@ -202,6 +238,11 @@ impl AgentStatus {
     /// # Errors
     /// The status cannot be serialised.
     pub fn to_json(&self) -> io::Result<String> {
+        let json = self.to_json_with(REASON_BYTES_MAX)?;
+        if json.len() <= JSON_BYTES_MAX { Ok(json) } else { self.to_json_with(SHORT_REASON_BYTES) }
+    }
+
+    fn to_json_with(&self, reason_bytes: usize) -> io::Result<String> {
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         let fields = Fields {
             name: self.name.clone(),
@@ -209,9 +250,10 @@ impl AgentStatus {
             saved_at_ms: self.saved_at.map(|at| at.0),
             unsaved_since_ms: self.unsaved_since.map(|at| at.0),
             failed_saves: self.failed_saves.clone(),
-            reason: self.reason.as_deref().map(|reason| one_line(reason, REASON_BYTES_MAX)),
+            reason: self.reason.as_deref().map(|reason| one_line(reason, reason_bytes)),
             activity: self.activity,
             evidence: self.evidence.printable(),
+            setup: self.setup.clone(),
         };
         Ok(serde_json::to_string(&fields)?)
     }
@@ -250,12 +292,22 @@ impl AgentStatus {
         if json.len() > FILE_BYTES {
             return None;
         }
-        let Fields { name, every_ms, saved_at_ms, unsaved_since_ms, mut failed_saves, reason, activity, evidence } =
-            serde_json::from_str(json).ok()?;
+        let Fields {
+            name,
+            every_ms,
+            saved_at_ms,
+            unsaved_since_ms,
+            mut failed_saves,
+            reason,
+            activity,
+            evidence,
+            mut setup,
+        } = serde_json::from_str(json).ok()?;
         if reason.as_ref().is_some_and(|reason| *reason != one_line(reason, REASON_BYTES_MAX)) {
             return None;
         }
         failed_saves.retain(|code, _| CODES.contains(&code.as_str()));
+        setup.addresses.truncate(ADDRESSES_MAX);
         Some(Self {
             name,
             every: every_ms.map(Duration::from_millis),
@@ -265,6 +317,7 @@ impl AgentStatus {
             reason,
             activity,
             evidence: evidence.printable(),
+            setup,
         })
     }
 }
@@ -287,6 +340,8 @@ struct Fields {
     activity: Option<Activity>,
     #[serde(default)]
     evidence: Evidence,
+    #[serde(default)]
+    setup: Setup,
 }
 
 /// Replaces control characters, which could affect a terminal or add lines to a log, and truncates the text.

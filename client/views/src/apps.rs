@@ -1,6 +1,8 @@
 //! Output of `cairn apps`.
 
-use cairn_client_protocol::api::apps::{self, Alarm, AppState, Check, Warning};
+use std::net::IpAddr;
+
+use cairn_client_protocol::api::apps::{self, Alarm, AppState, Check, Mode, Takeover, TakeoverCause, Warning};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
@@ -31,6 +33,9 @@ struct App<'a> {
     standbys: Vec<Standby<'a>>,
     alarms: &'a [Alarm],
     warnings: &'a [Warning],
+    mode: Option<Mode>,
+    addresses: &'a [IpAddr],
+    takeover: Option<Takeover>,
 }
 
 #[derive(Debug, Serialize)]
@@ -72,6 +77,9 @@ impl<'a> App<'a> {
             standbys: app.standbys.iter().map(Standby::new).collect(),
             alarms: &app.alarms,
             warnings: &app.warnings,
+            mode: app.mode,
+            addresses: &app.addresses,
+            takeover: app.takeover,
         }
     }
 
@@ -87,10 +95,23 @@ impl<'a> App<'a> {
         }
     }
 
-    fn row(&self, has_global_storage: bool) -> [String; 11] {
+    fn takeover_text(&self) -> Option<String> {
+        let Takeover { cause, length_ms, lost_ms } = self.takeover?;
+        let loss = match (lost_ms, cause) {
+            (Some(0), _) => "; no synced write was lost".into(),
+            (Some(lost), _) => format!("; up to about {} of writes were lost", rounded(lost)),
+            (None, TakeoverCause::Expiry) => "; the loss is unknown".into(),
+            (None, TakeoverCause::Release) => String::new(),
+        };
+        let cause = if cause == TakeoverCause::Expiry { "its lease had expired" } else { "it was released" };
+        Some(format!("{} took {} over in {}, after {cause}{loss}", self.node?, self.name, rounded(length_ms)))
+    }
+
+    fn row(&self, has_global_storage: bool) -> [String; 13] {
         let failed = self.failing_ms.map_or("", |_| ", after a failure");
         let maintenance = if self.maintenance { ", maintenance" } else { "" };
         let standbys: Vec<String> = self.standbys.iter().map(Standby::text).collect();
+        let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
         [
             self.name.to_string(),
             format!("{}{failed}{maintenance}", self.state.as_str()),
@@ -102,6 +123,8 @@ impl<'a> App<'a> {
             self.bound(self.unreplicated_ms),
             or_dash(has_global_storage.then(|| self.bound(self.unarchived_ms))),
             or_dash(self.pause_ms.map(rounded)),
+            or_dash(self.mode.map(Mode::as_str)),
+            or_dash((!addresses.is_empty()).then(|| addresses.join(","))),
             or_dash((!standbys.is_empty()).then(|| standbys.join(", "))),
         ]
     }
@@ -168,6 +191,8 @@ impl View for Apps<'_> {
             "UNREPLICATED",
             "UNARCHIVED",
             "PAUSE",
+            "MODE",
+            "ADDRESS",
             "STANDBYS",
         ];
         let rows = table(header, self.apps.iter().map(|app| app.row(self.has_global_storage)));
@@ -175,6 +200,7 @@ impl View for Apps<'_> {
         let mut notes: Vec<String> = alarms.map(|alarm| escaped(&alarm.message)).collect();
         let warnings = self.apps.iter().flat_map(|app| app.warnings);
         notes.extend(warnings.map(|warning| format!("warning: {}", escaped(&warning.message))));
+        notes.extend(self.apps.iter().filter_map(App::takeover_text));
         if !self.silent_nodes.is_empty() {
             let nodes = self.silent_nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
             let cause = match self.needs_upgrade {

@@ -128,7 +128,7 @@ impl Deployment {
         });
         let mut config = config(name, capture, &rng);
         match conditions {
-            Conditions::Rough => {}
+            Conditions::Rough => config.settings.freezes = rng.below(3) == 0,
             // The lease outlasts an election.
             Conditions::Calm => config.lease = Some(STEADY),
             Conditions::Lossless => {

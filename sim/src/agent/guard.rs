@@ -1,5 +1,6 @@
 //! The guard of a command (R5). If the lease is not renewed in time, the guard asks the command to exit and then
-//! kills it, whatever the agent does. If the agent exits, the guard kills the command immediately.
+//! kills it, whatever the agent does. With `freezes`, it keeps the command from running instead. If the agent exits,
+//! the guard kills the command immediately.
 
 use std::rc::Rc;
 
@@ -93,7 +94,13 @@ async fn guard(
     if site.spool.get() == SpoolSpace::Full {
         site.spool.set(SpoolSpace::Free);
     }
-    let running = Running { epoch, lease_end: term.end().since_boot(), began: site.now(), whole: found.whole };
+    let running = Running {
+        epoch,
+        lease_end: term.end().since_boot(),
+        is_frozen: false,
+        began: site.now(),
+        whole: found.whole,
+    };
     let _visible = Visible::new(site, running);
     let _ = reports.send(GuardMessage::Started { pid: 1 });
     let (signals, inbox) = mpsc::unbounded_channel();
@@ -104,12 +111,17 @@ async fn guard(
     };
     let ended = {
         let mut running = std::pin::pin!(site.command_pause.hold(Application::new(site.clone()).run(inbox)));
-        let mut asked = false;
+        let (mut asked, mut is_frozen) = (false, false);
+        let mut may_freeze = site.config.settings.freezes;
         loop {
+            site.running.borrow_mut().iter_mut().for_each(|running| running.is_frozen = is_frozen);
             tokio::select! {
                 biased;
-                order = orders.recv() => match order.filter(|number| *number != kill) {
-                    Some(number) => signal(number),
+                order = orders.recv() => match order.filter(|number| *number != kill && !is_frozen) {
+                    Some(number) => {
+                        may_freeze = false;
+                        signal(number);
+                    }
                     None => break signalled(kill),
                 },
                 Ok(()) = terms.changed() => {
@@ -117,14 +129,21 @@ async fn guard(
                     if let Some(running) = &mut *site.running.borrow_mut() {
                         running.lease_end = term.end().since_boot();
                     }
+                    if clock.now() < term.stop_at() && std::mem::take(&mut is_frozen) {
+                        let _ = reports.send(GuardMessage::Thawed);
+                    }
                 }
-                () = clock.sleep_until(term.kill_at()) => break signalled(kill),
-                () = clock.sleep_until(term.stop_at()), if !asked => {
+                () = clock.sleep_until(term.kill_at()), if !is_frozen => break signalled(kill),
+                () = clock.sleep_until(term.stop_at()), if may_freeze && !is_frozen => {
+                    is_frozen = true;
+                    let _ = reports.send(GuardMessage::Frozen);
+                }
+                () = clock.sleep_until(term.stop_at()), if !may_freeze && !asked => {
                     asked = true;
                     let _ = reports.send(GuardMessage::Stopping);
                     signal(Signal::TERM.as_raw());
                 }
-                ended = &mut running => break ended,
+                ended = &mut running, if !is_frozen => break ended,
             }
         }
     };

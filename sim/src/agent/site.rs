@@ -69,6 +69,8 @@ pub(super) struct Running {
     pub(super) epoch: Epoch,
     /// Expiry of the lease, on the machine's clock.
     pub(super) lease_end: Duration,
+    /// Whether the guard keeps it from running until the next term.
+    pub(super) is_frozen: bool,
     pub(super) began: Duration,
     /// Whether the command started with a complete state.
     pub(super) whole: bool,
@@ -302,7 +304,11 @@ impl Site {
         if self.woken.get().1 != self.machine.skew.jumped() {
             self.set_woken();
         }
-        let (epoch, end) = self.running.borrow().as_ref().map(|running| (running.epoch, running.lease_end))?;
+        let (epoch, end) = self
+            .running
+            .borrow()
+            .filter(|running| !running.is_frozen)
+            .map(|running| (running.epoch, running.lease_end))?;
         let awake = !self.machine_pause.is_stopped();
         let woke = self.woken.get().0 + WAKE_UP > elapsed();
         awake.then(|| Command { node: &self.machine.name, epoch, leased: self.now() < end, woke })

@@ -27,7 +27,10 @@ fn read(bytes: &[u8]) {
         assert!(!status.is_overdue(now) || status.unsaved_for(now) > Duration::from_secs(30));
     }
     let written = status.encode().expect("a decoded status fits into a file");
-    assert_eq!(AgentStatus::decode(&written), Some(status));
+    let again = AgentStatus::decode(&written).expect("an encoded status is valid");
+    // A full file has room only for the start of the reason.
+    assert!(reason.starts_with(again.reason.as_deref().unwrap_or_default()));
+    assert_eq!(AgentStatus { reason: status.reason.clone(), ..again }, status);
 }
 
 /// Returns a file as an agent writes it, and a bare JSON body.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Code;
-use cairn_client_protocol::api::agent::FormerOwner;
+use cairn_client_protocol::api::agent::{FormerOwner, is_synced_in};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::Term;
 use cairn_client_requests::claim::ClaimOptions;
@@ -55,7 +55,10 @@ impl<'a, H: Host> Follower<'a, H> {
         if let Err(fault) = looked.await {
             return Event::Failed(fault);
         }
-        let mut seen = standby.known().map(|known| seen(self.agent, known, standby.pins().clone()));
+        let mut seen = standby.known().map(|known| Seen {
+            is_synced: is_synced_in(standby.labels(), known.epoch),
+            ..seen(self.agent, known, standby.pins().clone())
+        });
         let here = if path { classify(self.agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
         let may_take_over = path && !self.agent.config.settings.managed;
         if let Some(expired @ Seen { owner: Some(_), ours: false, lease: None, .. }) = &mut seen
@@ -214,6 +217,7 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
         owner: known.owner.clone(),
         lease: known.lease,
         former_owner: FormerOwner::Gone,
+        is_synced: false,
         head: known.head,
         received: known.received,
         pinned,
@@ -239,7 +243,7 @@ pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>
     let asked = host.clock().now();
     let event = match host.local_client(agent.client.timeout()).claim(options).await {
         Ok(claimed) => {
-            let keeper = lease.map(|span| Keeper::start(host, name.clone(), claimed.epoch, Term::new(asked, span)));
+            let keeper = lease.map(|span| Keeper::start(agent, claimed.epoch, Term::new(asked, span)));
             let shown = if if_epoch.is_none() { agent.client.show(name).await.ok() } else { None };
             let registered = shown.filter(|shown| shown.summary.epoch == claimed.epoch).map(|shown| shown.segment);
             return Claim { event: Event::Claimed { registered, epoch: claimed.epoch, head: claimed.head }, keeper };

@@ -3,10 +3,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cairn_client_protocol::api::agent::ReviveLease;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::lease::{RENEWALS, Term};
 use cairn_client_requests::connection::Client;
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
 use futures::FutureExt;
@@ -14,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
+use super::agent::Agent;
 use crate::host::{Clock, Host, StuckCheck};
 use crate::machine::Event;
 
@@ -29,13 +32,16 @@ pub(super) struct Keeper {
     terms: watch::Receiver<Term>,
     /// The cluster's refusal of a renewal.
     refusal: Arc<OnceLock<Error>>,
+    /// The registration that a revival names.
+    segment: Arc<OnceLock<SegmentId>>,
     is_loss_reported: bool,
     task: AbortHandle,
 }
 
 impl Keeper {
     /// Starts renewing a lease that was just granted.
-    pub(super) fn start(host: &impl Host, name: Name, epoch: Epoch, term: Term) -> Self {
+    pub(super) fn start(agent: &Agent<'_, impl Host>, epoch: Epoch, term: Term) -> Self {
+        let host = agent.host;
         let (sender, mut terms) = watch::channel(term);
         // Report the initial term too.
         terms.mark_changed();
@@ -44,11 +50,19 @@ impl Keeper {
         let (refusal, clock) = (Arc::<OnceLock<Error>>::default(), host.clock());
         let refused = Arc::clone(&refusal);
         let is_stuck = host.stuck_check();
+        let revives = agent.config.settings.freezes;
+        let segment = Arc::default();
+        let renewal = Renewal { client, name: agent.name().clone(), epoch, revives, segment: Arc::clone(&segment) };
         let renewing = async move {
-            let error = renew(&client, &clock, &is_stuck, &name, epoch, &sender).await;
+            let error = renewal.repeat(&clock, &is_stuck, &sender).await;
             refused.get_or_init(|| error);
         };
-        Self { terms, refusal, is_loss_reported: false, task: host.spawn(renewing.boxed()) }
+        Self { terms, refusal, segment, is_loss_reported: false, task: host.spawn(renewing.boxed()) }
+    }
+
+    /// Records the registration that was claimed.
+    pub(super) fn set_segment(&self, segment: SegmentId) {
+        self.segment.get_or_init(|| segment);
     }
 
     /// Returns the terms for a guard, which thus gets them even while the driver is busy. `None` if the lease is lost.
@@ -76,30 +90,55 @@ impl Drop for Keeper {
     }
 }
 
-/// Renews the lease until the name has another owner, and returns that error.
-async fn renew(
-    client: &Client,
-    clock: &impl Clock,
-    is_stuck: &StuckCheck,
-    name: &Name,
+/// The requests that keep one lease.
+struct Renewal {
+    client: Client,
+    name: Name,
     epoch: Epoch,
-    terms: &watch::Sender<Term>,
-) -> Error {
-    let mut backoff = RETRY_BACKOFF;
-    loop {
-        let due = terms.borrow().renew_at();
-        clock.sleep_until(due).await;
-        if is_stuck() {
-            // A renewal would only keep the standbys waiting.
-            sleep(backoff.next_delay()).await;
-            continue;
+    /// Whether to revive the lease after it has expired.
+    revives: bool,
+    segment: Arc<OnceLock<SegmentId>>,
+}
+
+impl Renewal {
+    /// Renews the lease until the name has another owner, and returns that error.
+    async fn repeat(self, clock: &impl Clock, is_stuck: &StuckCheck, terms: &watch::Sender<Term>) -> Error {
+        let mut backoff = RETRY_BACKOFF;
+        loop {
+            let term = *terms.borrow();
+            clock.sleep_until(term.renew_at()).await;
+            if is_stuck() {
+                // A renewal would only keep the standbys waiting.
+                sleep(backoff.next_delay()).await;
+                continue;
+            }
+            // Count the term from before the request is first sent (R5).
+            let asked = clock.now();
+            let is_over = self.revives && asked >= term.end();
+            match self.send(term.span(), is_over).await {
+                Ok(span) => drop(terms.send_replace(Term::new(asked, span))),
+                Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => return error,
+                // A frozen command must not wait for a revoked key, or for a node that cannot revive leases.
+                Err(error) if is_over && !error.retryable && matches!(error.code, Code::Denied | Code::Invalid) => {
+                    return error;
+                }
+                Err(_) => sleep(backoff.next_delay()).await,
+            }
         }
-        // Count the term from before the request is first sent (R5).
-        let asked = clock.now();
-        match client.renew(client.new_request(), name, epoch).await {
-            Ok(span) => drop(terms.send_replace(Term::new(asked, span))),
-            Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => return error,
-            Err(_) => sleep(backoff.next_delay()).await,
+    }
+
+    /// Sends a plain renewal while the term lasts, because every release knows that request.
+    async fn send(&self, span: Duration, is_over: bool) -> Result<Duration, Error> {
+        let Self { ref client, ref name, epoch, revives, ref segment } = *self;
+        if !is_over {
+            match client.renew(client.new_request(), name, epoch).await {
+                Err(error) if revives && error.code == Code::Conflict => {}
+                reply => return reply,
+            }
         }
+        let segment =
+            *segment.get().ok_or_else(|| Error::new(Code::Conflict, "it has ended right after the claim"))?;
+        let request = client.new_request();
+        client.send(&ReviveLease { request, name: name.clone(), segment, epoch, span, wait: client.wait() }).await
     }
 }

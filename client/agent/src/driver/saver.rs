@@ -372,6 +372,7 @@ impl Newest {
             labels: labels.clone(),
             may_degrade: terms.may_degrade && save.ack.is_none(),
             needs_replica: save.origin == Origin::Synced,
+            allows_single_copy: agent.config.settings.allows_single_copy,
             keep_as_before: terms.keep_as_before,
             attributes: attributes.clone(),
             upload: agent.deputy.borrow().is_some(),

@@ -69,6 +69,10 @@ pub enum Event {
     NotStarted(String),
     /// The lease was not renewed in time, and the guard has asked the command to stop.
     Late,
+    /// The guard has frozen the command, because the lease was not renewed in time.
+    Frozen,
+    /// The guard resumes the frozen command.
+    Thawed,
     /// The command and all its descendants have exited. Includes the current fingerprint of the path.
     Ended(Ended, Option<Print>),
     /// Reply to `CheckHealth`: success, or the reason why the check failed.
@@ -153,6 +157,8 @@ pub struct Seen {
     pub lease: Option<Duration>,
     /// The condition of the owner's agent, if that is another one and its lease has expired.
     pub former_owner: FormerOwner,
+    /// Whether the owner of this epoch saves with `--sync`.
+    pub is_synced: bool,
     /// The newest version.
     pub head: Option<Version>,
     /// The newest version in this node's local storage.

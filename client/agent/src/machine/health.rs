@@ -46,6 +46,12 @@ impl HealthCheck {
         }
     }
 
+    /// Ignores the failures of a command that cannot reply, or needs time to catch up, as after a start.
+    pub(super) fn excuse(&mut self, context: &Context<'_>) {
+        let one_check = context.settings.health_every.unwrap_or_default();
+        (self.counts_at, self.failures) = (context.now + one_check + context.settings.health_start, 0);
+    }
+
     /// Records a result. Returns the reason if this result makes the command count as crashed.
     pub(super) fn checked(&mut self, context: &Context<'_>, result: Result<(), String>) -> Option<String> {
         self.next = context.settings.health_every.map(|every| context.now + every);

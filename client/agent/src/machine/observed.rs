@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client_protocol::api::apps::Check;
+use cairn_client_protocol::api::apps::{Check, Takeover};
 use cairn_client_protocol::status_file::Stage;
 
 use super::event::Event;
@@ -28,6 +28,8 @@ pub struct Observed {
     pub is_managed: bool,
     /// Whether the agent is on its way to exit.
     pub is_exiting: bool,
+    /// The takeover with which the last ownership has begun.
+    pub takeover: Option<Takeover>,
 }
 
 impl Observed {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::fault::Fault;
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
@@ -24,6 +25,7 @@ use super::running::Running;
 use super::saving::Saving;
 use super::settings::Settings;
 use super::standby::Standby;
+use super::takeover::TakeoverTimer;
 use super::transition::{Next, Transition};
 
 /// A failover agent's life cycle.
@@ -33,6 +35,7 @@ pub struct Machine {
     memory: Memory,
     phase: Phase,
     observed: Observed,
+    takeovers: TakeoverTimer,
 }
 
 /// The current phase of an agent.
@@ -64,7 +67,13 @@ impl Machine {
     pub fn start(now: Duration, settings: Settings, name: Name, mark: Option<Mark>) -> (Self, Vec<Action>) {
         let resumed = settings.managed && settings.resumed;
         let memory = Memory::new(name, mark, resumed);
-        let mut machine = Self { settings, memory, phase: Phase::Done, observed: Observed::default() };
+        let mut machine = Self {
+            settings,
+            memory,
+            phase: Phase::Done,
+            observed: Observed::default(),
+            takeovers: TakeoverTimer::default(),
+        };
         let actions = machine.step(now, |context, _| Phase::enter(context, Transition::Standby));
         (machine, actions)
     }
@@ -72,6 +81,7 @@ impl Machine {
     /// Handles an event and returns the resulting actions.
     pub fn handle(&mut self, now: Duration, event: Event) -> Vec<Action> {
         self.observed.record(now, &self.settings, &event);
+        self.takeovers.record(now, &event);
         match &event {
             Event::Order(Order::Promote | Order::Demote) => self.memory.trouble = None,
             Event::Seen(seen, _) => self.memory.segment = seen.as_ref().map(|seen| seen.segment),
@@ -154,6 +164,11 @@ impl Machine {
         Some((own.epoch, own.saves.version))
     }
 
+    /// Returns the registration of the name that the agent has last seen or made.
+    pub fn segment(&self) -> Option<SegmentId> {
+        self.memory.segment
+    }
+
     /// Returns the role to report to a cluster manager.
     pub fn role(&self) -> Role {
         match &self.phase {
@@ -188,7 +203,13 @@ impl Machine {
             Phase::Lost(lost) => lost.is_returning(),
             _ => false,
         };
-        Observed { is_managed: self.settings.managed, is_returning, is_exiting: self.is_exiting(), ..self.observed }
+        Observed {
+            is_managed: self.settings.managed,
+            is_returning,
+            is_exiting: self.is_exiting(),
+            takeover: self.takeovers.last,
+            ..self.observed
+        }
     }
 
     /// Returns the status to report to this agent's node.

@@ -3,6 +3,7 @@
 //! ```text
 //! up ──failed──► down ──back-off over──► (an older version is written to the path) ──► up
 //!  │ └─stopped by the guard: lease not renewed─► uncertain ──renewed after all──► down
+//!  │ └─or frozen by the guard ──renewed or revived──► up
 //!  └─done, or asked to exit─► saving
 //! ```
 //!
@@ -126,7 +127,7 @@ impl Running {
         self.ending.is_some() && self.task.is_none()
     }
 
-    /// Returns whether the command is stopping or has stopped only for want of a lease.
+    /// Returns whether the command is frozen, stopping or stopped only for want of a lease.
     pub(super) fn is_losing_lease(&self) -> bool {
         let is_late = matches!(self.command, CommandState::Up(Up { late: true, .. }) | CommandState::Uncertain(_));
         is_late && !self.is_exiting()
@@ -134,7 +135,10 @@ impl Running {
 
     /// Returns whether the command is running undisturbed, or waiting for its restart.
     pub(super) fn takes_tasks(&self) -> bool {
-        matches!(&self.command, CommandState::Down(..) | CommandState::Up(Up { kill_at: None, lost: None, .. }))
+        matches!(
+            &self.command,
+            CommandState::Down(..) | CommandState::Up(Up { kill_at: None, lost: None, late: false, .. })
+        )
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
@@ -153,7 +157,7 @@ impl Running {
     fn saves_at_interval(&self) -> bool {
         match &self.command {
             CommandState::Elsewhere => true,
-            CommandState::Up(up) => up.kill_at.is_none() && up.lost.is_none(),
+            CommandState::Up(up) => up.kill_at.is_none() && up.lost.is_none() && !up.late,
             _ => false,
         }
     }
@@ -196,6 +200,15 @@ impl Running {
                 up.late = true;
                 up.kill_at.get_or_insert(context.now + context.settings.grace);
                 context.say(Topic::Stopping, None, "the lease was not renewed in time: stopping the command");
+            }
+            (CommandState::Up(up), Event::Frozen) => {
+                up.late = true;
+                up.health.excuse(context);
+                context.say(Topic::Waiting, None, "the lease was not renewed in time: the command is frozen");
+            }
+            (CommandState::Up(up), Event::Thawed) => {
+                up.thaw(context);
+                context.say(Topic::Claimed, None, "the lease was renewed: the command continues");
             }
             (CommandState::Up(up), Event::Checked(result)) => {
                 self.own.saves.has_worked |= result.is_ok();

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_client_protocol::api::apps::Mode;
 use cairn_store::segment::Ack;
 
 /// The way in which the files of a running command are read.
@@ -34,6 +35,18 @@ impl Capture {
     }
 }
 
+impl From<Capture> for Mode {
+    fn from(capture: Capture) -> Self {
+        match capture {
+            Capture::Auto => Self::Auto,
+            Capture::Pause => Self::Pause,
+            Capture::Closed => Self::Closed,
+            Capture::Mount => Self::Mount,
+            Capture::Sync => Self::Sync,
+        }
+    }
+}
+
 /// The settings of an agent.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -46,10 +59,14 @@ pub struct Settings {
     pub resumed: bool,
     /// Claim the name with a lease, and renew it.
     pub leased: bool,
+    /// Whether the guard freezes the command while the lease is in doubt. The agent then revives an expired lease.
+    pub freezes: bool,
     /// The path of the state, for messages.
     pub state: PathBuf,
     /// The copies that a save waits for.
     pub ack: Ack,
+    /// Whether a save needs no replica while all nodes that could hold one are down.
+    pub allows_single_copy: bool,
     /// Interval between two saves. `None`: only on request and at the end.
     pub every: Option<Duration>,
     /// The way in which the state is read.
@@ -96,8 +113,10 @@ impl Default for Settings {
             managed: false,
             resumed: false,
             leased: true,
+            freezes: false,
             state: PathBuf::new(),
             ack: Ack::All,
+            allows_single_copy: false,
             every: Some(Duration::from_secs(10)),
             capture: Capture::Auto,
             before_save: false,

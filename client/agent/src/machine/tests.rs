@@ -245,6 +245,7 @@ impl Words<'_> {
             ours: self.get("owner") == Some("n1"),
             owner,
             lease: self.get("lease").map(time),
+            is_synced: false,
             former_owner: match self.get("former") {
                 Some("returning") => FormerOwner::Returning,
                 Some("silent") => FormerOwner::Silent,
@@ -330,6 +331,8 @@ impl Words<'_> {
             "started" => Event::Started(7),
             "not-started" => Event::NotStarted("why".into()),
             "late" => Event::Late,
+            "frozen" => Event::Frozen,
+            "thawed" => Event::Thawed,
             "ended" => {
                 let number = |key| self.get(key).map(|text| text.parse().unwrap());
                 let left = usize::from(self.has("left"));

@@ -38,7 +38,7 @@ pub(super) struct Up {
     pub(super) kill_at: Option<Duration>,
     /// Whether this agent has killed the command.
     pub(super) killed: bool,
-    /// Whether the guard asked the command to stop because the lease was not renewed in time.
+    /// Whether the guard has frozen the command or asked it to stop, because the lease was not renewed in time.
     pub(super) late: bool,
     /// The reason why the lease was lost, if it was.
     pub(super) lost: Option<String>,
@@ -66,7 +66,7 @@ impl Up {
     /// Asks the command to stop with this signal. With a snapshot command, the first request saves a last snapshot
     /// before.
     pub(super) fn stop(&mut self, context: &mut Context<'_>, own: &mut Own, signal: i32, is_first: bool) {
-        if is_first && context.settings.live_snapshot {
+        if is_first && context.settings.live_snapshot && !self.is_frozen() {
             self.snapshot_first = Some(signal);
             self.kill_at = Some(context.now + context.settings.last_save);
             own.saves.request(context);
@@ -105,6 +105,20 @@ impl Up {
         may_go_on
     }
 
+    /// Returns whether the command is frozen, and is meant to continue.
+    pub(super) fn is_frozen(&self) -> bool {
+        self.late && self.kill_at.is_none()
+    }
+
+    /// Continues after a freeze, whose time does not show that the command runs well.
+    pub(super) fn thaw(&mut self, context: &Context<'_>) {
+        (self.late, self.since) = (false, context.now);
+        self.health.excuse(context);
+        if let Milestone::Promotion(at) = &mut self.milestone {
+            *at = context.now + STEADY;
+        }
+    }
+
     /// Returns whether the command has been healthy for [`STEADY`].
     pub(super) fn is_steady(&self) -> bool {
         self.milestone != Milestone::Steady
@@ -134,12 +148,18 @@ impl Up {
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {
+        if self.is_frozen() {
+            return None;
+        }
         let steady = self.milestone_at();
         let glance = self.glance_at.filter(|_| self.kill_at.is_none());
         [steady, glance, self.kill_at.filter(|_| !self.killed), self.health.wake_at()].into_iter().flatten().min()
     }
 
     pub(super) fn tick(&mut self, context: &mut Context<'_>, own: &mut Own) {
+        if self.is_frozen() {
+            return;
+        }
         if self.milestone_at().is_some_and(|at| at <= context.now) {
             self.pass_milestone(context, own);
         }

@@ -1,5 +1,6 @@
 //! The request for the applications: the names that failover agents run.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use cairn_store::application::FellBack;
@@ -81,6 +82,65 @@ pub struct App {
     /// The reasons why writes are less safe than they seem.
     #[serde(default)]
     pub warnings: Vec<Warning>,
+    /// The way in which the state is saved. `None` without an agent of release 0.4.0 or newer.
+    #[serde(default)]
+    pub mode: Option<Mode>,
+    /// The addresses that follow the application.
+    #[serde(default)]
+    pub addresses: Vec<IpAddr>,
+    /// The takeover by the owner's agent. `None` if that agent has not stood by for another node.
+    #[serde(default)]
+    pub takeover: Option<Takeover>,
+}
+
+/// A change of the owner, as the new owner's agent has measured it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Takeover {
+    /// The end of the former ownership.
+    pub cause: TakeoverCause,
+    /// Time from the former owner's last renewal, or from its release, to the start of the command.
+    pub length_ms: u64,
+    /// Estimate of the longest time whose writes are lost. It is 0 under `--sync`, and `None` if unknown.
+    pub lost_ms: Option<u64>,
+}
+
+/// The way in which an ownership has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TakeoverCause {
+    /// The lease has expired, because the owner died or was cut off.
+    Expiry,
+    /// The owner has released the name, for a move, a stop or after failures.
+    Release,
+}
+
+/// The way in which an agent saves its state: `--sync`, or the value of `--capture`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the flags describe them")]
+pub enum Mode {
+    Auto,
+    Pause,
+    Closed,
+    Mount,
+    Sync,
+    /// A mode of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl Mode {
+    /// Returns the word in JSON and tables.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Pause => "pause",
+            Self::Closed => "closed",
+            Self::Mount => "mount",
+            Self::Sync => "sync",
+            Self::Other => "other",
+        }
+    }
 }
 
 /// Upper bounds of the age of the oldest change that a place lacks. `None` means unknown.
@@ -259,6 +319,14 @@ pub enum WarningKind {
     FragileQuorum,
     /// The command runs with `--sync`, and writes but hardly ever syncs.
     RarelySyncs,
+    /// There is a standby, and an agent starts containers that it cannot stop.
+    Unfenced,
+    /// A container writes to a volume outside the state.
+    UnsavedVolume,
+    /// The service was added with different settings on two machines.
+    SettingsDiffer,
+    /// The application continues under `--allow-single-copy`, and no other node has its newest version.
+    SingleCopy,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -266,8 +334,17 @@ pub enum WarningKind {
 
 impl WarningKind {
     /// The kinds that this release raises, the most urgent first.
-    pub const ALL: [Self; 5] =
-        [Self::Bypass, Self::NoVersion, Self::MovedAside, Self::FragileQuorum, Self::RarelySyncs];
+    pub const ALL: [Self; 9] = [
+        Self::Bypass,
+        Self::Unfenced,
+        Self::SingleCopy,
+        Self::NoVersion,
+        Self::UnsavedVolume,
+        Self::MovedAside,
+        Self::FragileQuorum,
+        Self::RarelySyncs,
+        Self::SettingsDiffer,
+    ];
 
     /// Returns the word in JSON and metrics.
     pub fn as_str(self) -> &'static str {
@@ -277,6 +354,10 @@ impl WarningKind {
             Self::MovedAside => "moved_aside",
             Self::FragileQuorum => "fragile_quorum",
             Self::RarelySyncs => "rarely_syncs",
+            Self::Unfenced => "unfenced",
+            Self::SingleCopy => "single_copy",
+            Self::UnsavedVolume => "unsaved_volume",
+            Self::SettingsDiffer => "settings_differ",
             Self::Other => "other",
         }
     }

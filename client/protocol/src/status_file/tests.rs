@@ -91,8 +91,14 @@ fn the_largest_status_fits_and_its_paths_are_printable() {
         evidence: Evidence {
             proof: Some((version, time)),
             bypass: text.clone(),
-            moved_aside: text,
+            moved_aside: text.clone(),
             rarely_syncs: false,
+            unsaved_volume: text,
+        },
+        setup: Setup {
+            addresses: vec![[255_u8; 16].into(); ADDRESSES_MAX],
+            checksum: Some(u32::MAX),
+            ..Setup::default()
         },
         ..status(Some(u64::MAX), Some(u64::MAX))
     };

@@ -222,6 +222,7 @@ impl Case<'_> {
         let started = running.and_then(|activity| activity.started_at).zip(agent.map(|agent| agent.clock));
         let head = self.segment.and_then(|segment| segment.versions.get_key_value(&segment.head));
         let failing = self.record.filter(|record| !record.is_stopped).and_then(|record| record.failing.as_ref());
+        let setup = agent.or(self.agents.first()).map(|agent| agent.status.setup.clone()).unwrap_or_default();
         App {
             name: self.name.clone(),
             state,
@@ -241,6 +242,9 @@ impl Case<'_> {
             alarms: Vec::new(),
             exposure: Exposure::default(),
             warnings: Vec::new(),
+            mode: setup.mode,
+            addresses: setup.addresses,
+            takeover: activity.and_then(|activity| activity.takeover),
         }
     }
 

@@ -11,10 +11,14 @@ use crate::core::applications::Gaps;
 pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
     let all = [
         bypass(case, app),
+        unfenced(case, app),
+        single_copy(case),
         no_version(case, app, gaps),
+        unsaved_volume(case),
         moved_aside(case),
         fragile_quorum(case, app),
         rarely_syncs(case),
+        settings_differ(case),
     ];
     all.into_iter().flatten().collect()
 }
@@ -85,4 +89,50 @@ fn rarely_syncs(case: &Case<'_>) -> Option<Warning> {
         ),
         fails_health: false,
     })
+}
+
+/// Like [`no_version`], this must not hold up a rolling upgrade.
+fn unfenced(case: &Case<'_>, app: &App) -> Option<Warning> {
+    let agent = case.agents.iter().find(|agent| agent.status.setup.is_unfenced && !app.standbys.is_empty())?;
+    let message = format!(
+        "{} could run twice, because nothing fences its containers on {}; give that agent --container or --compose",
+        case.name,
+        case.judge.state.name_of(agent.node)?
+    );
+    Some(Warning { kind: WarningKind::Unfenced, message, fails_health: case.judge.state.level > Level::THIRD })
+}
+
+fn unsaved_volume(case: &Case<'_>) -> Option<Warning> {
+    let volume = case.owning_agent()?.status.evidence.unsaved_volume.as_ref()?;
+    let message = format!("{} writes to {volume}, which is not saved; move that volume into the state", case.name);
+    Some(Warning { kind: WarningKind::UnsavedVolume, message, fails_health: false })
+}
+
+fn settings_differ(case: &Case<'_>) -> Option<Warning> {
+    let mut services = case.agents.iter().filter_map(|agent| Some((agent.node, agent.status.setup.checksum?)));
+    let (one, first) = services.next()?;
+    let (other, _) = services.find(|(_, checksum)| *checksum != first)?;
+    let message = format!(
+        "{} has different settings on {} and {}; run the same `cairn service add` on each machine",
+        case.name,
+        case.judge.state.name_of(one)?,
+        case.judge.state.name_of(other)?
+    );
+    Some(Warning { kind: WarningKind::SettingsDiffer, message, fails_health: false })
+}
+
+fn single_copy(case: &Case<'_>) -> Option<Warning> {
+    let state = case.judge.state;
+    let owner = case.owning_agent().filter(|agent| agent.status.setup.allows_single_copy)?.node;
+    let segment = case.segment?.id;
+    // A keeper's copy of a fold may be recorded late.
+    let mut keepers = state.logs.get(&segment).into_iter().flat_map(|log| &log.keepers);
+    let is_kept = keepers.any(|node| *node != owner && state.is_up(*node));
+    state.head_of(segment).filter(|head| !is_kept && !head.is_elsewhere(Some(owner), |node| state.is_up(node)))?;
+    let message = format!(
+        "{} continues with a single copy on {}, and cannot fail over; bring another node back",
+        case.name,
+        state.name_of(owner)?
+    );
+    Some(Warning { kind: WarningKind::SingleCopy, message, fails_health: true })
 }

@@ -1,7 +1,7 @@
 //! The ages and the warnings.
 
 use cairn_client_protocol::api::apps::WarningKind::{
-    self, Bypass, FragileQuorum, MovedAside, NoVersion, RarelySyncs,
+    self, Bypass, FragileQuorum, MovedAside, NoVersion, RarelySyncs, SettingsDiffer, Unfenced, UnsavedVolume,
 };
 use cairn_client_protocol::status_file::Evidence;
 use cairn_store::archive::{Object, Reach};
@@ -147,11 +147,17 @@ fn missing_version_fails_health_only_once_the_first_save_is_overdue() {
 #[test]
 fn of_the_agents_findings_only_a_bypass_at_the_owner_fails_health() {
     let mut scene = Scene::new();
-    let all = Evidence { proof: None, bypass: Some("db".into()), moved_aside: Some("/a".into()), rarely_syncs: true };
+    let all = Evidence {
+        proof: None,
+        bypass: Some("db".into()),
+        moved_aside: Some("/a".into()),
+        rarely_syncs: true,
+        unsaved_volume: Some("/b".into()),
+    };
     *scene.evidence(2) = all.clone();
     scene.check_warnings(0, &[MovedAside], 0);
     *scene.evidence(1) = all;
-    scene.check_warnings(0, &[Bypass, MovedAside, RarelySyncs], 1);
+    scene.check_warnings(0, &[Bypass, UnsavedVolume, MovedAside, RarelySyncs], 1);
     assert_eq!(reasons(&scene.after(0), false), ["applications with the warning bypass: 1 in all"]);
 }
 
@@ -192,5 +198,25 @@ fn standby_gets_a_warning_if_the_quorum_depends_on_one_machine() {
         scene.check_warnings(0, &[FragileQuorum], 0);
         scene.agents.remove(&2);
         scene.check_warnings(0, &[], 0);
+    }
+}
+
+#[test]
+fn unfenced_containers_fail_health_only_beside_a_standby() {
+    let mut scene = Scene::new();
+    scene.state.level = cairn_store::level::Level::NEWEST;
+    scene.agents.get_mut(&1).unwrap().setup.is_unfenced = true;
+    scene.check_warnings(0, &[Unfenced], 1);
+    scene.agents.remove(&2);
+    scene.check_warnings(0, &[], 0);
+}
+
+#[test]
+fn only_services_are_compared_for_their_settings() {
+    let mut scene = Scene::new();
+    scene.agents.get_mut(&1).unwrap().setup.checksum = Some(1);
+    for (checksum, expected) in [(None, &[][..]), (Some(1), &[]), (Some(2), &[SettingsDiffer])] {
+        scene.agents.get_mut(&2).unwrap().setup.checksum = checksum;
+        scene.check_warnings(0, expected, 0);
     }
 }
