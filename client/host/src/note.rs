@@ -29,7 +29,7 @@ struct Line<'a> {
 const LINES_MAX: usize = 1024;
 /// Maximum number of different causes reported for one wait.
 const WAITS_MAX: usize = 16;
-/// By default, at most one successful save is reported in this interval.
+/// By default, at most one successful save, and one load of a standby, is reported in this interval.
 const SAVES_EVERY: Duration = Duration::from_secs(3600);
 /// Longest wait for queued lines to be written when the agent exits.
 const END_MAX: Duration = Duration::from_secs(1);
@@ -44,6 +44,8 @@ pub struct Notes {
     printed: Mutex<Printed>,
     /// Earliest time at which the next save is reported.
     next_save: Mutex<Option<Instant>>,
+    /// The same for a load that follows another.
+    next_load: Mutex<Option<Instant>>,
 }
 
 impl Notes {
@@ -65,6 +67,7 @@ impl Notes {
             written: Mutex::new(written),
             printed: Mutex::default(),
             next_save: Mutex::default(),
+            next_load: Mutex::default(),
         }
     }
 
@@ -85,9 +88,12 @@ impl Notes {
             // The first save of an ownership shows that the files of an outage are safe.
             self.next_save.lock().unwrap_or_else(PoisonError::into_inner).take();
         }
+        if !matches!(topic, Topic::Applied | Topic::StandingBy) {
+            self.next_load.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
         if once {
             self.say_once(topic, epoch, version, &text);
-        } else if topic != Topic::Saved || self.is_due() {
+        } else if self.is_due(topic) {
             self.say(topic, epoch, version, &text);
         } else {
             self.printed().forget_troubles();
@@ -101,13 +107,18 @@ impl Notes {
         self.write(topic, epoch, version, text);
     }
 
-    /// Returns whether to report this save: one per [`SAVES_EVERY`], or every save with JSON output or log level
-    /// `info`.
-    fn is_due(&self) -> bool {
+    /// Returns whether to report this message. Without JSON output or log level `info`, saves and loads are limited to one
+    /// per [`SAVES_EVERY`].
+    fn is_due(&self, topic: Topic) -> bool {
+        let next = match topic {
+            Topic::Saved => &self.next_save,
+            Topic::Applied => &self.next_load,
+            _ => return true,
+        };
         if self.format != Format::Table || tracing::enabled!(tracing::Level::INFO) {
             return true;
         }
-        let mut next = self.next_save.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = next.lock().unwrap_or_else(PoisonError::into_inner);
         let due = next.is_none_or(|at| at <= Instant::now());
         if due {
             *next = Some(Instant::now() + SAVES_EVERY);
