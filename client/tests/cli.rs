@@ -54,6 +54,7 @@ fn help_lists_exactly_the_implemented_commands() {
         "unpin",
         "retain",
         "rollback",
+        "service",
         "run",
         "apps",
         "move",

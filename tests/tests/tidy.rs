@@ -20,7 +20,7 @@ const EDGES: [(&str, &[&str]); 10] = [
 ];
 
 /// The crates below `client`. Each may import `store`, and those before it.
-const CLIENT_PARTS: [&str; 12] = [
+const CLIENT_PARTS: [&str; 13] = [
     "protocol",
     "files",
     "requests",
@@ -31,6 +31,7 @@ const CLIENT_PARTS: [&str; 12] = [
     "mount",
     "guard",
     "host",
+    "service",
     "kubernetes",
     "bench",
 ];
@@ -76,7 +77,8 @@ const IMPURE: [&str; 12] = [
 ];
 
 /// The only files that may contain `unsafe`.
-const UNSAFE: [&str; 4] = [
+const UNSAFE: [&str; 5] = [
+    "client/guard/src/process/threads.rs",
     "client/mount/src/allocator.rs",
     "client/files/src/fcntl.rs",
     "client/files/src/shared_map.rs",

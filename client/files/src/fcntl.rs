@@ -5,7 +5,7 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use rustix::fs::{OFlags, fcntl_setfl};
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal};
 
 /// Linux's command that selects the signal for an event on a descriptor.
 pub(crate) const F_SETSIG: c_int = 10;
@@ -18,20 +18,20 @@ pub(crate) fn control(file: BorrowedFd<'_>, command: c_int, argument: c_int) -> 
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// Makes the kernel send SIGCONT to a process group if this process is killed before the value is dropped.
+/// Makes the kernel send a signal to a process group if this process is killed before the value is dropped.
 ///
 /// It is a pipe whose ends both signal the group. Whichever end the kernel closes first wakes the other.
 #[derive(Debug)]
-pub struct ResumeAtDeath(PipeReader, PipeWriter);
+pub struct SignalAtDeath(PipeReader, PipeWriter);
 
-impl ResumeAtDeath {
+impl SignalAtDeath {
     /// Arranges the signal for this process group.
-    pub fn new(group: Pid) -> io::Result<Self> {
+    pub fn new(group: Pid, signal: Signal) -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
         let armed = Self(reader, writer);
         for end in armed.ends() {
             control(end, libc::F_SETOWN, -group.as_raw_nonzero().get())?;
-            control(end, F_SETSIG, libc::SIGCONT)?;
+            control(end, F_SETSIG, signal.as_raw())?;
             fcntl_setfl(end, OFlags::ASYNC)?;
         }
         Ok(armed)
@@ -42,10 +42,10 @@ impl ResumeAtDeath {
     }
 }
 
-impl Drop for ResumeAtDeath {
+impl Drop for SignalAtDeath {
     fn drop(&mut self) {
         for end in self.ends() {
-            // If this fails, the group receives a needless SIGCONT.
+            // This cannot fail for an open pipe.
             let _ = fcntl_setfl(end, OFlags::empty());
         }
     }

@@ -17,7 +17,9 @@ use super::descendants;
 use super::link::GuardLink;
 use super::messages::AgentMessage;
 use super::pauser::{CurrentPauser, Guarded};
-use crate::process::MOUNT_EXIT_MAX;
+use crate::address::Address;
+use crate::process::{MOUNT_EXIT_MAX, kill_all};
+use crate::slice::Slice;
 
 /// The application's command line.
 #[derive(Clone, Debug, Default)]
@@ -30,15 +32,23 @@ pub struct Program {
     pub stop_signal: i32,
     /// The state's path, if the command runs on a mount.
     pub mount: Option<PathBuf>,
+    /// Whether the guard freezes the command when the lease runs out, instead of stopping it.
+    pub freezes: bool,
+    /// The command's user. `None`: the agent's.
+    pub user: Option<String>,
+    /// The addresses that this machine has while the command runs.
+    pub addresses: Vec<Address>,
+    /// The place of the command's processes that are not its descendants.
+    pub slice: Option<Slice>,
 }
 
 /// The command's processes.
 #[derive(Debug)]
-struct Descendants;
+struct Processes(Option<Slice>);
 
-impl Guarded for Descendants {
+impl Guarded for Processes {
     fn processes(&self, guard: Pid) -> Vec<Pid> {
-        descendants::current(guard)
+        descendants::current(guard).into_iter().chain(self.0.iter().flat_map(Slice::processes)).collect()
     }
 }
 
@@ -48,6 +58,7 @@ pub struct GuardedChild {
     /// The command's first process, once it has started.
     main: Option<Pid>,
     has_mount: bool,
+    slice: Option<Slice>,
     /// The reason why this process had to kill the command in place of the guard.
     guard_failure: Option<&'static str>,
 }
@@ -70,21 +81,34 @@ impl GuardedChild {
             .args([Path::new("--folder"), &program.folder])
             .args(program.mount.iter().flat_map(|mount| [Path::new("--mount"), mount]))
             .args(["--agent", &std::process::id().to_string()])
+            .args(program.freezes.then_some("--freeze"))
+            .args(program.user.iter().flat_map(|user| ["--user", user]))
+            .args(program.addresses.iter().map(|address| format!("--address={address}")))
+            .args(program.slice.iter().flat_map(Slice::flags))
             .args(["--stop-signal", &program.stop_signal.to_string(), "--"])
             .args(&program.command)
             .envs(variables.iter().map(|(key, value)| (key, value)))
             // The service manager watches this process, not the command.
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
-        let link = GuardLink::start(guard, Descendants, terms, pauser).await?;
-        Ok(Self { link, main: None, has_mount: program.mount.is_some(), guard_failure: None })
+        if let Some(slice) = &program.slice {
+            guard.env("CAIRN_CGROUP", slice.cgroup().path).env("CAIRN_GATE", slice.gate());
+        }
+        let link = GuardLink::start(guard, Processes(program.slice.clone()), terms, pauser).await?;
+        Ok(Self {
+            link,
+            main: None,
+            has_mount: program.mount.is_some(),
+            slice: program.slice.clone(),
+            guard_failure: None,
+        })
     }
 
     /// Kills the guard, the command and all descendants. Used when the guard has failed to do so.
     async fn destroy(&mut self) -> Ended {
         self.link.kill_guard().await;
         tokio::select! {
-            () = descendants::end(|_, _| {}) => {}
+            () = kill_all(self.slice.as_ref(), |_, _| {}) => {}
             // A killed process that waits for an asynchronous fsync exits with the unmount, which follows.
             () = tokio::time::sleep(MOUNT_EXIT_MAX), if self.has_mount => {}
         }
@@ -117,6 +141,9 @@ impl GuardedCommand for GuardedChild {
 
     fn is_exiting(&self) -> bool {
         let Some(main) = self.main else { return false };
+        if self.slice.as_ref().is_some_and(|slice| slice.is_managed() && slice.processes().is_empty()) {
+            return true;
+        }
         let mut threads = Process::of(main.as_raw_nonzero()).threads().filter_map(|thread| thread.stat()).peekable();
         match threads.peek() {
             Some(_) => threads.all(|thread| thread.is_exiting),

@@ -10,9 +10,13 @@
 //!
 //! - [`child`]: the agent's handle to the command; [`link`]: its connection to the guard; [`pauser`]: its handle for pauses;
 //! - [`process`]: the guard itself; [`args`]: its arguments; [`messages`]: the protocol between the two;
-//! - [`descendants`]: finds and kills the command's descendants; [`lock`]: allows one agent and one guard for each name.
+//! - [`descendants`]: finds and kills the command's descendants; [`lock`]: allows one agent and one guard for each name;
+//! - [`ward`]: executes the command; [`address`]: an IP address that follows it;
+//! - [`slice`](mod@slice): the gate and the fence of containers and units; [`cgroup`]: the part that Kubernetes volumes share.
 
+pub mod address;
 pub mod args;
+pub mod cgroup;
 pub mod child;
 pub mod descendants;
 pub mod link;
@@ -20,3 +24,12 @@ pub mod lock;
 pub mod messages;
 pub mod pauser;
 pub mod process;
+pub mod slice;
+pub mod ward;
+
+use std::io::Write;
+
+fn print_error(what: std::fmt::Arguments<'_>) {
+    // A failed write to stderr cannot be reported.
+    let _ = writeln!(cairn_client_terminal::streams::stderr(), "{what}");
+}

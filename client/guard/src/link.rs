@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Duration;
 
 use cairn_client_agent::host::GuardMessage;
 use cairn_client_protocol::lease::{Alarm, Term};
@@ -15,22 +16,23 @@ use tokio::net::unix::OwnedReadHalf;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
+use tokio::time::sleep;
 
 use super::messages::{AgentMessage, GuardChannel, Line, PauseReport};
 use super::pauser::{CurrentPauser, Guarded, Pauser};
 
 /// Maximum number of unread reports from the guard, about the command and about pauses.
 const REPORTS_MAX: usize = 16;
+/// Time in which an agent that was suspended past its deadline still finds the guard's earlier reports.
+const LAST_REPORT_WAIT: Duration = Duration::from_millis(5);
 
 /// A running guard. Dropping this closes its socket.
 pub struct GuardLink {
-    reports: mpsc::Receiver<GuardMessage>,
+    reports: mpsc::Receiver<Result<GuardMessage, &'static str>>,
     tasks: [AbortHandle; 2],
     orders: GuardChannel,
     pauser: CurrentPauser,
     guard: Child,
-    /// Fires when the guard should already have killed the command.
-    late: Arc<Alarm>,
 }
 
 impl GuardLink {
@@ -52,18 +54,15 @@ impl GuardLink {
         let extender = tokio::spawn(keep_extending(orders.clone(), Arc::clone(&late), terms)).abort_handle();
         let (about_command, reports) = mpsc::channel(REPORTS_MAX);
         let (about_pauses, pause_reports) = sync_channel(REPORTS_MAX);
-        let sorter = tokio::spawn(sort(lines, about_command, about_pauses)).abort_handle();
+        let sorter = tokio::spawn(sort(lines, late, about_command, about_pauses)).abort_handle();
         let pid = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         pauser.set(Some(Pauser::new(pid, guarded, orders.clone(), pause_reports)));
-        Ok(Self { reports, tasks: [sorter, extender], orders, pauser, guard, late })
+        Ok(Self { reports, tasks: [sorter, extender], orders, pauser, guard })
     }
 
     /// Waits for the guard's next message. The error says how the guard has failed. Cancel-safe.
     pub async fn next(&mut self) -> Result<GuardMessage, &'static str> {
-        tokio::select! {
-            message = self.reports.recv() => message.ok_or("the guard process ended unexpectedly"),
-            _ = self.late.ring() => Err("the guard process missed the deadline of the lease"),
-        }
+        self.reports.recv().await.unwrap_or(Err("the guard process ended unexpectedly"))
     }
 
     /// Sends a message to the guard.
@@ -102,18 +101,38 @@ async fn keep_extending(orders: GuardChannel, late: Arc<Alarm>, mut terms: watch
 }
 
 /// Passes each line from the guard to its reader, until the guard exits. A pause thus ends in time even while the
-/// driver is busy.
+/// driver is busy. Reports a failure when `late` rings, unless the command is frozen and so may outlast its lease.
 async fn sort(
     socket: OwnedReadHalf,
-    about_command: mpsc::Sender<GuardMessage>,
+    late: Arc<Alarm>,
+    about_command: mpsc::Sender<Result<GuardMessage, &'static str>>,
     about_pauses: SyncSender<(u64, PauseReport)>,
 ) {
     let mut lines = BufReader::new(socket).lines();
-    while let Some(line) = lines.next_line().await.ok().flatten().and_then(|line| serde_json::from_str(&line).ok()) {
+    let (mut is_late, mut is_frozen) = (false, false);
+    loop {
+        let line = tokio::select! {
+            biased;
+            line = lines.next_line() => line,
+            _ = late.ring(), if !is_late && !is_frozen => {
+                is_late = true;
+                continue;
+            }
+            () = sleep(LAST_REPORT_WAIT), if is_late => {
+                is_late = false;
+                drop(about_command.send(Err("the guard process missed the deadline of the lease")).await);
+                continue;
+            }
+        };
         // A report without a reader is dropped.
-        match line {
-            Line::Command(word) => drop(about_command.send(word).await),
-            Line::Pause(number, report) => drop(about_pauses.try_send((number, report))),
+        match line.ok().flatten().and_then(|line| serde_json::from_str(&line).ok()) {
+            Some(Line::Command(message)) => {
+                is_frozen = message == GuardMessage::Frozen || is_frozen && message != GuardMessage::Thawed;
+                is_late &= !is_frozen;
+                drop(about_command.send(Ok(message)).await);
+            }
+            Some(Line::Pause(number, report)) => drop(about_pauses.try_send((number, report))),
+            None => return,
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use cairn_store::disk::open_regular;
@@ -50,15 +50,25 @@ impl Lock {
             }
             // The previous holder may have removed the file between `open` and `flock`.
             let own = file.metadata()?;
-            // The next agent may run as another user. This fails if another user owns the file, but that user has
-            // already set the mode.
-            let _ = file.set_permissions(fs::Permissions::from_mode(0o660));
+            // This fails if another user owns the file, but that user has already shared it.
+            let _ = share(&file, &own, path);
             if fs::metadata(path).is_ok_and(|there| (there.dev(), there.ino()) == (own.dev(), own.ino())) {
                 return Ok(Some(Self { file, path: path.into() }));
             }
         }
         Ok(None)
     }
+}
+
+/// Lets the owner and the group of the lock's directory take it. After a crash, the next agent may run as another user.
+fn share(file: &File, found: &fs::Metadata, path: &Path) -> io::Result<()> {
+    if found.nlink() != 1 || found.len() != 0 {
+        return Err(io::Error::other("the file is more than a lock"));
+    }
+    file.set_permissions(fs::Permissions::from_mode(0o660))?;
+    let folder = fs::metadata(cairn_client_files::folder_of(path))?;
+    fchown(file, None, Some(folder.gid()))?;
+    fchown(file, Some(folder.uid()), None)
 }
 
 impl Drop for Lock {
@@ -73,6 +83,16 @@ impl Drop for Lock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lock_of_root_belongs_to_the_owner_of_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        if std::os::unix::fs::chown(&dir, Some(1), Some(2)).is_err() {
+            return cairn_skip::skipped("only root can give a directory away");
+        }
+        let found = Lock::take(&dir.path().join("lock")).unwrap().unwrap().file.metadata().unwrap();
+        assert_eq!((found.uid(), found.gid(), found.mode() & 0o777), (1, 2, 0o660));
+    }
 
     #[test]
     fn lock_is_exclusive_and_released_on_drop() {

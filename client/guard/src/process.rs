@@ -10,12 +10,16 @@
 //! the agent kills the remaining descendants.
 //!
 //! The guard also pauses the command for a cut, and ends each pause on its own timer.
+//!
+//! With `--freeze`, a command whose lease runs out is frozen instead of stopped. Only a new term resumes it; any other end
+//! of the freeze kills it.
 
 mod pause;
+mod suspension;
+mod threads;
 
-use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
+use std::future::pending;
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -25,24 +29,22 @@ use cairn_client_agent::host::GuardMessage;
 use cairn_client_agent::machine::Ended;
 use cairn_client_files::abandonable::run_within;
 use cairn_client_mount as mount;
-use cairn_client_protocol::fault::Cause;
 use cairn_client_protocol::hangup::Hangup;
 use cairn_client_protocol::lease::{Alarm, Moment};
-use cairn_client_terminal::streams;
 use cairn_store::proc::OWN_PROGRAM;
-use rustix::process::{
-    Pid, Signal, WaitStatus, geteuid, getpid, getppid, kill_process, kill_process_group,
-    set_parent_process_death_signal,
-};
-use rustix::thread::set_no_new_privs;
+use rustix::process::{Pid, Signal, WaitStatus, getpid, getppid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::descendants::{self, Reaped};
 use super::messages::{AgentChannel, AgentMessage, PauseEnd, PauseReport};
-use crate::args::{GuardArgs, WardArgs};
+use crate::address::Addresses;
+use crate::args::GuardArgs;
 use crate::lock::Lock;
-use pause::{Pause, PauseEvent};
+use crate::print_error;
+use crate::slice::Slice;
+use pause::Pause;
+use suspension::{Purpose, Suspension};
 
 /// Longest wait for a previous guard to kill the processes of a killed agent.
 const PREVIOUS_GUARD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,9 +54,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
 /// Time that killed processes get to leave the mount, after the lease has ended.
 pub(super) const MOUNT_EXIT_MAX: Duration = Duration::from_secs(1);
-/// A shell's exit codes for a missing program, and for one that cannot be run.
-const NOT_FOUND: u8 = 127;
-const NOT_RUNNABLE: u8 = 126;
+/// Interval at which the guard checks that a frozen command is still frozen.
+const FROZEN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Signals that the guard ignores, because the agent forwards them.
 const IGNORED_SIGNALS: [fn() -> SignalKind; 5] = [
@@ -77,52 +78,13 @@ pub fn run(args: GuardArgs) -> ExitCode {
     }
 }
 
-/// `cairn ward`: executes the command in a process that dies with the guard.
-pub fn become_ward(args: WardArgs) -> ExitCode {
-    let Some((program, arguments)) = args.command.split_first() else { return ExitCode::from(NOT_FOUND) };
-    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        print_error(format_args!("cairn: cannot set the command's parent-death signal: {error}"));
-        return ExitCode::FAILURE;
-    }
-    // The guard may have exited before the parent-death signal was set.
-    if getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(args.parent) {
-        return ExitCode::FAILURE;
-    }
-    // Only root could kill a command that switches to another user, so forbid that.
-    if !geteuid().is_root()
-        && let Err(error) = set_no_new_privs(true)
-    {
-        print_error(format_args!("cairn: cannot prevent the command from gaining privileges: {error}"));
-        return ExitCode::FAILURE;
-    }
-    let mut command = Command::new(program);
-    if let Some(folder) = args.folder.as_deref().and_then(replacement_dir) {
-        command.current_dir(folder);
-    }
-    let error = command.args(arguments).exec();
-    print_error(format_args!("cairn: cannot run {}: {}", program.display(), Cause(&error)));
-    ExitCode::from(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
-}
-
-/// Returns the directory to start in if the working directory is no longer at `path`: `path` itself, or its nearest
-/// existing ancestor. Otherwise returns `None`, so that the working directory is inherited even by a user who may not
-/// enter it.
-fn replacement_dir(path: &Path) -> Option<&Path> {
-    let at = |path: &Path| fs::metadata(path).ok().map(|there| (there.dev(), there.ino()));
-    let here = at(Path::new("."))?;
-    if at(path) == Some(here) { None } else { path.ancestors().find(|there| there.is_dir()) }
-}
-
-fn print_error(what: std::fmt::Arguments<'_>) {
-    // A failed write to stderr cannot be reported.
-    let _ = writeln!(streams::stderr(), "{what}");
-}
-
 async fn guard(args: GuardArgs) -> io::Result<()> {
     let (mut agent, children) = (AgentChannel::at_stdin()?, signal(SignalKind::child())?);
     let ignored: Vec<_> = IGNORED_SIGNALS.iter().map(|kind| signal(kind())).collect::<io::Result<_>>()?;
     let ignored = (ignored, Hangup::listen()?);
-    descendants::adopt()?;
+    if !args.slice.as_ref().is_some_and(Slice::is_managed) {
+        descendants::adopt()?;
+    }
     let begun = begin(&args, &mut agent).await?;
     let Some((_lock, stop, kill)) = begun else { return Ok(()) };
     let alarms = Alarms { stop: Alarm::new()?, kill: Alarm::new()? };
@@ -137,16 +99,21 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
         kill_at: kill,
         pause: None,
         skips_pause: false,
+        slice: args.slice.clone(),
+        addresses: Addresses::default(),
+        may_freeze: args.freeze,
+        freeze: None,
     };
-    guard.alarms.stop.set(stop)?;
-    guard.alarms.kill.set(kill)?;
-    let message = match guard.start(&args) {
-        Ok(pid) => {
-            agent.send(GuardMessage::Started { pid: pid.as_raw_nonzero().get() }).await;
-            GuardMessage::Ended(guard.watch(&mut agent).await?)
+    guard.extend(&mut agent, stop, kill).await?;
+    let message = match guard.start(&args).await {
+        Ok(pid) => GuardMessage::Ended(guard.watch(&mut agent, pid).await?),
+        Err(error) => {
+            guard.kill().await;
+            GuardMessage::Failed(error.to_string())
         }
-        Err(error) => GuardMessage::Failed(error.to_string()),
     };
+    // The address goes last, so that the command's clients receive a reset.
+    guard.addresses.remove().await;
     agent.send(message).await;
     drop(ignored);
     Ok(())
@@ -216,16 +183,27 @@ struct Guard {
     pause: Option<Pause>,
     /// Whether to refuse the next pause. Its cut may have been begun before the command was asked to stop.
     skips_pause: bool,
+    slice: Option<Slice>,
+    addresses: Addresses,
+    /// Whether a late renewal freezes the command. It does not once the command was asked to stop.
+    may_freeze: bool,
+    freeze: Option<Suspension>,
 }
 
 impl Guard {
     /// Starts the command in its own process group, so that Ctrl-C reaches only the agent.
-    fn start(&mut self, args: &GuardArgs) -> io::Result<Pid> {
+    async fn start(&mut self, args: &GuardArgs) -> io::Result<Pid> {
+        for address in &args.address {
+            self.addresses.add(*address).await?;
+        }
+        self.slice.iter().try_for_each(Slice::open)?;
         let own = getpid().as_raw_nonzero().get().to_string();
         let mut command = Command::new(OWN_PROGRAM);
         command.arg0("cairn").args(["ward", "--parent", &own]);
         command
             .args(args.folder.iter().flat_map(|folder| [Path::new("--folder"), folder]))
+            .args(args.user.iter().flat_map(|user| ["--user", user]))
+            .args(args.address.first().map(|_| "--has-address"))
             .arg("--")
             .args(&args.command);
         let child = command.stdin(Stdio::null()).process_group(0).spawn()?;
@@ -236,28 +214,29 @@ impl Guard {
     }
 
     /// Supervises the command until it and all its descendants have exited.
-    async fn watch(&mut self, agent: &mut AgentChannel) -> io::Result<Ended> {
+    async fn watch(&mut self, agent: &mut AgentChannel, main: Pid) -> io::Result<Ended> {
+        let mut has_started = false;
         while self.ended.is_none() {
             let paused = async {
                 match &mut self.pause {
                     Some(pause) => (pause.number, pause.next().await),
-                    None => std::future::pending().await,
+                    None => pending().await,
                 }
             };
             tokio::select! {
-                // If the guard was suspended, handle queued renewals before its expired timers.
                 biased;
+                () = until_started(self.slice.as_ref()), if !has_started => {
+                    has_started = true;
+                    agent.send(GuardMessage::Started { pid: main.as_raw_nonzero().get() }).await;
+                }
+                // If the guard was suspended, handle queued renewals before its expired timers.
                 order = agent.order() => match order {
-                    Some(AgentMessage::Until { stop, kill }) => {
-                        self.alarms.stop.set(stop)?;
-                        self.alarms.kill.set(kill)?;
-                        self.kill_at = kill;
-                    }
+                    Some(AgentMessage::Until { stop, kill }) => self.extend(agent, stop, kill).await?,
                     Some(AgentMessage::Signal(number)) => self.pass(agent, number).await,
                     Some(AgentMessage::Pause { number, limit }) => {
                         self.resume(agent, PauseEnd::Interrupted).await;
-                        self.pause = Some(Pause::new(number, limit));
-                        if std::mem::take(&mut self.skips_pause) {
+                        self.pause = Some(Pause::new(number, limit, self.slice.clone()));
+                        if std::mem::take(&mut self.skips_pause) || self.freeze.is_some() {
                             self.resume(agent, PauseEnd::Interrupted).await;
                         }
                     }
@@ -270,29 +249,79 @@ impl Guard {
                 },
                 rang = self.alarms.stop.ring() => {
                     rang?;
-                    agent.send(GuardMessage::Stopping).await;
-                    self.pass(agent, self.stop_signal).await;
+                    self.on_late_renewal(agent).await;
                 }
                 rang = self.alarms.kill.ring() => {
                     rang?;
-                    self.kill().await;
-                }
-                (number, progress) = paused => match progress {
-                    PauseEvent::Stopped(all) => {
-                        let all = all.iter().map(|pid| pid.as_raw_nonzero().get()).collect();
-                        agent.report(number, PauseReport::Stopped(all)).await;
+                    if !self.freeze.as_ref().is_some_and(|freeze| freeze.is_complete) {
+                        self.kill_late(agent).await;
                     }
-                    PauseEvent::Failed(why) => self.resume(agent, PauseEnd::Failed(why)).await,
-                    PauseEvent::Expired => self.resume(agent, PauseEnd::Expired).await,
+                }
+                frozen = keep_frozen(self.freeze.as_mut()) => match frozen {
+                    Ok(()) => agent.send(GuardMessage::Frozen).await,
+                    Err(why) => {
+                        self.kill_late(agent).await;
+                        print_error(format_args!("cairn guard: killed the command, because {why}"));
+                    }
+                },
+                (number, stopped) = paused => match stopped {
+                    Ok(processes) => agent.report(number, PauseReport::Stopped(processes)).await,
+                    Err(end) => self.resume(agent, end).await,
                 },
                 _ = self.children.recv() => self.reap(),
             }
         }
+        self.freeze = None;
         self.resume(agent, PauseEnd::Interrupted).await;
+        Ok(self.finish().await)
+    }
+
+    /// Starts a term. A frozen command continues if enough of it is left.
+    async fn extend(&mut self, agent: &mut AgentChannel, stop: Moment, kill: Moment) -> io::Result<()> {
+        self.alarms.stop.set(stop)?;
+        self.alarms.kill.set(kill)?;
+        self.kill_at = kill;
+        if let Some(freeze) = self.freeze.take_if(|_| !stop.left().is_zero()) {
+            if freeze.is_complete {
+                // The agent must watch the deadline again before the command runs.
+                agent.send(GuardMessage::Thawed).await;
+            }
+            self.slice.iter().try_for_each(Slice::open)?;
+            freeze.resume();
+        }
+        self.addresses.set_deadline(self.freeze.is_none().then_some(kill));
+        Ok(())
+    }
+
+    async fn on_late_renewal(&mut self, agent: &mut AgentChannel) {
+        if !self.may_freeze {
+            agent.send(GuardMessage::Stopping).await;
+            self.pass(agent, self.stop_signal).await;
+        } else if self.freeze.is_none() {
+            self.resume(agent, PauseEnd::Interrupted).await;
+            self.slice.iter().for_each(Slice::close_gate);
+            // The kernel would still accept connections.
+            self.addresses.set_deadline(None);
+            self.freeze = Some(Suspension::new(Purpose::Outage, self.slice.clone()));
+        }
+    }
+
+    /// Kills the command for want of a lease. The agent must not take that for a crash.
+    async fn kill_late(&mut self, agent: &mut AgentChannel) {
+        if self.freeze.take().is_some() {
+            agent.send(GuardMessage::Stopping).await;
+        }
+        self.kill().await;
+    }
+
+    /// Ends the processes that the command has left behind.
+    async fn finish(&mut self) -> Ended {
+        let count =
+            || descendants::descendants(getpid()).len() + self.slice.iter().flat_map(Slice::processes).count();
         // Give descendants that are about to exit time to do so, so that they do not count as left behind.
         let end = Instant::now() + LEFTOVER_GRACE;
         let leaving = async {
-            while !descendants::descendants(getpid()).is_empty() && Instant::now() < end {
+            while count() > 0 && Instant::now() < end {
                 sleep(POLL_INTERVAL).await;
                 while let Reaped::Child(..) = descendants::reap() {}
             }
@@ -302,31 +331,36 @@ impl Guard {
             // After this deadline another node may own the name.
             _ = self.alarms.kill.ring() => {}
         }
-        let left = descendants::descendants(getpid()).len();
+        let left = count();
         self.kill().await;
         let status = self.ended;
-        Ok(Ended {
+        Ended {
             code: status.and_then(WaitStatus::exit_status),
             signal: status.and_then(WaitStatus::terminating_signal),
             left,
-        })
+        }
     }
 
     /// Ends the pause, if there is one.
     async fn resume(&mut self, agent: &mut AgentChannel, end: PauseEnd) {
         if let Some(pause) = self.pause.take() {
             let number = pause.number;
-            agent.report(number, PauseReport::Ended(end, pause.end())).await;
+            agent.report(number, pause.end(end)).await;
         }
     }
 
     async fn pass(&mut self, agent: &mut AgentChannel, number: i32) {
+        let is_ending = is_ending(number, self.stop_signal);
+        if is_ending && self.freeze.is_some() {
+            return self.kill_late(agent).await;
+        }
         if let (Some(pid), Some(signal)) = (self.main, Signal::from_named_raw(number)) {
             // Signal the whole group, as a terminal does, so that a shell's children receive it too. The process has
             // not been reaped yet, so its id cannot have been reused.
             let _ = kill_process_group(pid, signal);
         }
-        if is_ending(number, self.stop_signal) {
+        if is_ending {
+            self.may_freeze = false;
             self.skips_pause = self.pause.is_none();
             self.resume(agent, PauseEnd::Interrupted).await;
             // A process that a hook or a user has stopped could not react to the signal.
@@ -342,11 +376,12 @@ impl Guard {
         }
     }
 
-    /// Kills all descendants. A process that waits for the mount of a hung agent exits only once that mount has ended.
+    /// Kills all processes. A process that waits for the mount of a hung agent exits only once that mount has ended.
     async fn kill(&mut self) {
+        self.freeze = None;
         if let Some(path) = self.mount.clone() {
             let limit = self.kill_at.left() + MOUNT_EXIT_MAX;
-            let is_stuck = timeout(limit, descendants::end(|pid, status| self.note(pid, status))).await.is_err();
+            let is_stuck = timeout(limit, self.until_killed()).await.is_err();
             if is_stuck
                 && !mount::abort(&path)
                 && let Some(agent) = self.agent.filter(|agent| getppid() == Some(*agent))
@@ -355,7 +390,12 @@ impl Guard {
                 let _ = kill_process(agent, Signal::KILL);
             }
         }
-        descendants::end(|pid, status| self.note(pid, status)).await;
+        self.until_killed().await;
+    }
+
+    async fn until_killed(&mut self) {
+        let slice = self.slice.clone();
+        kill_all(slice.as_ref(), |pid, status| self.note(pid, status)).await;
     }
 
     fn note(&mut self, pid: Pid, status: WaitStatus) {
@@ -363,4 +403,34 @@ impl Guard {
             self.ended.get_or_insert(status);
         }
     }
+}
+
+/// Kills this process's descendants and those in the slice, and waits for them. Calls `ended` for each reaped child.
+pub(super) async fn kill_all(slice: Option<&Slice>, ended: impl FnMut(Pid, WaitStatus)) {
+    let fenced = async {
+        if let Some(slice) = slice {
+            slice.until_fenced().await;
+        }
+    };
+    tokio::join!(fenced, descendants::end(ended));
+}
+
+/// Waits until a manager has started the application. Any other command is the application itself.
+async fn until_started(slice: Option<&Slice>) {
+    while slice.is_some_and(|slice| slice.is_managed() && !slice.started_file().exists()) {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the command is frozen. The next call waits until it no longer is. Cancel-safe.
+async fn keep_frozen(freeze: Option<&mut Suspension>) -> Result<(), String> {
+    let Some(freeze) = freeze else { return pending().await };
+    if !freeze.is_complete {
+        return freeze.complete().await;
+    }
+    while !freeze.is_broken() {
+        freeze.freeze()?;
+        sleep(FROZEN_CHECK_INTERVAL).await;
+    }
+    Err("another process has resumed it without a lease".into())
 }

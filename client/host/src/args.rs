@@ -1,6 +1,5 @@
 //! Arguments of `cairn run`.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -14,6 +13,8 @@ use cairn_client_terminal::values::{lease, state_path};
 use cairn_store::name::Name;
 use cairn_store::segment::Ack;
 use rustix::process::Signal;
+
+use crate::program::ProgramArgs;
 
 /// Bounds of the interval between saves.
 const EVERY_MIN: Duration = Duration::from_millis(100);
@@ -41,11 +42,11 @@ const RESTARTS_MAX: u32 = 1000;
 #[derive(Debug, clap::Args)]
 pub struct RunArgs {
     /// Name of the segment. If it does not exist, it is registered, and an existing PATH becomes version 1.
-    pub(crate) name: Name,
+    pub name: Name,
     /// File or directory that holds the command's state. A trailing slash means a directory, which is created if it
     /// is missing.
     #[arg(long, value_name = "PATH", value_parser = state_path())]
-    pub(crate) state: PathBuf,
+    pub state: PathBuf,
     /// Interval between saves: 100ms to 24h, or never. An unchanged state is not saved.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
     pub(crate) every: Every,
@@ -55,13 +56,16 @@ pub struct RunArgs {
     /// Return from each fsync of the command only when its data has a committed copy on another node. Implies --capture
     /// mount.
     #[arg(long)]
-    pub(crate) sync: bool,
+    pub sync: bool,
     /// Longest pause of the command for one cut: 1ms to 1h. A cut that needs longer is dropped.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause_max, allow_hyphen_values = true)]
     pub(crate) pause_max: Duration,
     /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
-    pub(crate) lease: Duration,
+    pub lease: Duration,
+    /// What happens to the command if the lease cannot be renewed in time.
+    #[arg(long, value_name = "ACTION", value_enum, default_value_t = OnOutage::Stop)]
+    pub(crate) on_outage: OnOutage,
     /// While another node holds the lease, keep the newest version on this node. Take over when the lease expires or
     /// is released.
     #[arg(long)]
@@ -69,18 +73,23 @@ pub struct RunArgs {
     #[command(flatten)]
     #[expect(missing_docs, reason = "clap would add them to the help")]
     pub copies: CopiesArgs,
+    /// Keep saving, and confirming fsyncs, while all other nodes that hold copies are down. Those writes are lost with this
+    /// machine's disk, and no standby can take over until it has them.
+    #[arg(long, conflicts_with_all = ["ack", "replicas"])]
+    pub allow_single_copy: bool,
     #[command(flatten)]
-    pub(crate) selection: SelectionArgs,
+    #[expect(missing_docs, reason = "clap would add them to the help")]
+    pub selection: SelectionArgs,
     /// Give a loaded state, or a new state directory, to this user and group. Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]")]
     pub(crate) owner: Option<Owner>,
     /// Signal that asks the command to stop, such as INT or QUIT. Default: the signal that stops the agent, or else TERM.
     #[arg(long, value_name = "SIGNAL", value_parser = stop_signal, allow_hyphen_values = true)]
-    pub(crate) stop_signal: Option<i32>,
+    pub stop_signal: Option<i32>,
     /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in
     /// time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = grace)]
-    pub(crate) grace: Duration,
+    pub grace: Duration,
     /// Number of consecutive restarts of a failing command before the agent releases the lease.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(..=i64::from(RESTARTS_MAX)))]
     pub(crate) restarts: u32,
@@ -134,16 +143,15 @@ pub struct RunArgs {
     pub(crate) health_start: Duration,
     /// Use the state at PATH even if it was saved under another name.
     #[arg(long)]
-    pub(crate) force: bool,
-    /// Command to run. It must stay in the foreground, and receives CAIRN_NAME, CAIRN_EPOCH, CAIRN_VERSION,
-    /// CAIRN_STATE and CAIRN_ENDPOINTS.
-    #[arg(last = true, required = true, value_name = "CMD")]
-    pub(crate) command: Vec<OsString>,
+    pub force: bool,
+    #[command(flatten)]
+    #[expect(missing_docs, reason = "clap would add them to the help")]
+    pub program: ProgramArgs,
 }
 
 impl RunArgs {
     /// Returns the way in which the state is read, or refuses flags that contradict it.
-    pub(super) fn capture(&self) -> Result<Capture, Report> {
+    pub fn capture(&self) -> Result<Capture, Report> {
         let (capture, flag) =
             if self.sync { (Capture::Sync, "--sync") } else { (self.capture.into(), "--capture mount") };
         let has_replica = self.copies.replicas > 0 && !matches!(self.copies.ack.into(), Ack::Local | Ack::Global);
@@ -160,6 +168,15 @@ impl RunArgs {
         };
         Err(Report::invalid(format!("{flag} {why}"), hint))
     }
+}
+
+/// The values of `--on-outage`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum OnOutage {
+    /// Stop the command before the lease expires.
+    Stop,
+    /// Freeze the command. It continues when the cluster is back, and is killed if another node has taken over.
+    Freeze,
 }
 
 /// The values of `--capture`.

@@ -2,7 +2,7 @@
 //!
 //! `cairn run`, the Pacemaker agent and Kubernetes volumes share this host, and differ only in its workload.
 //!
-//! - `args`: the flags; `linux`: implements the driver's traits with the modules below;
+//! - `args`, `program`: the flags; `linux`: implements the driver's traits with the modules below;
 //! - `signals`: turns signals into orders; `managed`: the agent under a cluster manager, which sends orders through a
 //!   socket;
 //! - `workload`: the processes that use the state; `hook`: user-supplied commands;
@@ -25,6 +25,7 @@ pub mod local_node;
 pub mod managed;
 mod nested;
 pub mod note;
+pub mod program;
 mod signals;
 mod staging;
 mod startup;
@@ -34,19 +35,18 @@ mod sync_habit;
 mod volatile;
 pub mod workload;
 
-use std::ffi::OsStr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use cairn_client_agent::driver::{AgentConfig, SaveTerms};
 use cairn_client_agent::machine::Settings;
 use cairn_client_guard::child::Program;
 use cairn_client_guard::descendants;
+use cairn_client_guard::lock::Lock;
+use cairn_client_guard::slice::Slice;
 use cairn_client_mount as mount;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_terminal::globals::Globals;
-use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::save_args::CopiesArgs;
 use cairn_store::name::Name;
@@ -55,13 +55,14 @@ use futures::future::LocalBoxFuture;
 use rustix::process::Signal;
 use tokio::time::Duration;
 
-use crate::args::RunArgs;
+use crate::args::{OnOutage, RunArgs};
 use hook::HookCommands;
 use linux::{Application, End, run_agent};
 use local_node::Home;
 use note::Notes;
 use signals::Signals;
 use state::StatePath;
+use workload::Workload;
 
 pub use capture::sqlite::{DatabaseArgs, run as take_snapshot};
 pub use managed::{attend, order};
@@ -72,7 +73,8 @@ const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
 /// Runs `cairn run`, and returns its exit code.
 pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Report>> {
     Box::pin(async move {
-        check_program(args.command.first().map(OsStr::new).unwrap_or_default())?;
+        args.program.check(args.lease)?;
+        args.program.check_rights()?;
         // Record the working directory now: loading a version may replace it or one of its parents.
         let folder = std::env::current_dir().unwrap_or_else(|_| "/".into());
         let capture = args.capture()?;
@@ -84,15 +86,31 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             check_name(&state, &args.name)?;
         }
         let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
-        descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
-        let owner = args.owner.unwrap_or_default();
+        let owner = args.owner.or_else(|| args.program.owner()).unwrap_or_default();
+        let program = Program {
+            folder,
+            stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
+            mount: capture.is_mounted().then(|| state.path().into()),
+            freezes: args.on_outage == OnOutage::Freeze,
+            ..args.program.into_program(&args.name, state.path())
+        };
+        if program.setup().is_unfenced {
+            tracing::warn!(
+                "the agent can neither pause nor stop this command's containers: add --container or --compose"
+            );
+        }
+        if !program.slice.as_ref().is_some_and(Slice::is_managed) {
+            descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
+        }
         let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, snapshot, .. } = args;
         let health = args.health.map(|command| (command, args.health_every));
         let hooks = HookCommands { on_claim, on_release, before_save, after_save, heartbeat, snapshot, health };
         let settings = Settings {
             standby: args.standby,
+            freezes: program.freezes,
             state: state.path().into(),
             ack: args.copies.ack.into(),
+            allows_single_copy: args.allow_single_copy,
             every: args.every.0,
             capture,
             before_save: hooks.before_save.is_some(),
@@ -114,9 +132,6 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         };
         let config =
             AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
-        let stop_signal = args.stop_signal.unwrap_or(Signal::TERM.as_raw());
-        let mount = capture.is_mounted().then(|| state.path().into());
-        let program = Program { command: args.command, folder, stop_signal, mount };
         let application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
         let mut endpoints = globals.endpoints();
         let mut candidates = endpoints.clone();
@@ -139,7 +154,11 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
 }
 
 /// `cairn unmount`
-pub fn unmount(state: &Path) -> Result<u8, Report> {
+pub async fn unmount(state: &Path, slice: Option<Slice>) -> Result<u8, Report> {
+    // An agent may have exited only because another one runs the application.
+    if let Some(slice) = slice.filter(|slice| !Lock::is_held(&slice.lock_file())) {
+        program::fence(&slice).await?;
+    }
     mount::clear_stale(state).map_err(Fault::from)?;
     Ok(0)
 }
@@ -156,10 +175,14 @@ async fn run_on_node(
     let _lock = home.lock(name)?;
     let _state_lock = home.lock_state(state)?;
     state.give_to(name).map_err(Fault::from)?;
-    tokio::select! {
-        gone = home.until_unguarded(name, state) => gone?,
+    let cleared = async {
+        home.until_unguarded(name, state).await?;
+        program::clear_leftovers(&application.workload).await
+    };
+    let _slice_lock = tokio::select! {
+        cleared = cleared => cleared?,
         () = signals.end() => return Ok(End::Done),
-    }
+    };
     if state.is_blank() && state.kind().is_some() {
         // The command must be able to write its first state into the empty directory.
         application.owner.give_folder(state.path()).map_err(Fault::from)?;
@@ -187,17 +210,4 @@ fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
     let message = format!("{} is the state of {other}, not of {name}", state.path().display());
     let hint = "use a separate path for each name, or pass --force to use this state anyway";
     Err(Error::new(Code::Conflict, message).hint(hint).into())
-}
-
-/// Checks that `program` exists and is executable, so that a typo fails before the name is claimed.
-fn check_program(program: &OsStr) -> Result<(), Report> {
-    let hint = "put the command after --, and give its path if it is not on PATH";
-    // Like `exec`, search `PATH` only for a bare name.
-    let named = Path::new(program);
-    let file = if named.components().count() > 1 { Some(named.into()) } else { program.to_str().and_then(on_path) };
-    let Some(file) = file.filter(|file| file.is_file()) else {
-        return Err(Report::invalid(format!("cannot find the program {}", program.display()), hint));
-    };
-    let executable = file.metadata().is_ok_and(|there| there.permissions().mode() & 0o111 != 0);
-    if executable { Ok(()) } else { Err(Report::invalid(format!("{} is not executable", program.display()), hint)) }
 }

@@ -30,7 +30,8 @@ pub struct Home {
     pub node: NodeName,
     /// The node's endpoint, followed by the other configured ones. Any of them can renew the lease.
     pub endpoints: Vec<String>,
-    pub(super) spool: Spool,
+    /// The node's spool.
+    pub spool: Spool,
     cluster: ClusterId,
 }
 

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::capture::method::CaptureMethod;
 use super::hang::HangWatch;
 use super::sync_habit::SyncHabit;
+use super::workload::Workload;
 
 /// Shortest interval between two writes. Under `--sync`, each fsync changes the status.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -41,6 +42,8 @@ struct StatusWriter {
     /// Weak, so that a write to a hung spool keeps none of the files of the capture.
     method: Weak<dyn CaptureMethod>,
     sync_habit: SyncHabit,
+    setup: Setup,
+    unsaved_volume_file: Option<PathBuf>,
 }
 
 #[derive(Clone, Default)]
@@ -60,7 +63,13 @@ struct MachineFacts {
 }
 
 impl StatusReporter {
-    pub(super) fn new(spool: &Path, hangs: HangWatch, config: &AgentConfig, method: Weak<dyn CaptureMethod>) -> Self {
+    pub(super) fn new(
+        spool: &Path,
+        hangs: HangWatch,
+        config: &AgentConfig,
+        workload: &impl Workload,
+        method: Weak<dyn CaptureMethod>,
+    ) -> Self {
         let mut writer = StatusWriter {
             spool: spool.into(),
             name: config.name.clone(),
@@ -69,6 +78,12 @@ impl StatusReporter {
             has_warned: false,
             method,
             sync_habit: SyncHabit::default(),
+            setup: Setup {
+                mode: Some(config.settings.capture.into()),
+                allows_single_copy: config.settings.allows_single_copy,
+                ..workload.setup()
+            },
+            unsaved_volume_file: workload.unsaved_volume_file(),
         };
         writer.write_or_warn(Facts::default());
         let writer = Arc::new(Mutex::new(writer));
@@ -169,9 +184,9 @@ impl StatusWriter {
                 bypass: self.method.upgrade().and_then(|method| method.bypass()),
                 moved_aside: moved_aside.map(|path| path.display().to_string()),
                 rarely_syncs: self.sync_habit.is_rare(),
-                unsaved_volume: None,
+                unsaved_volume: self.unsaved_volume_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()),
             },
-            setup: Setup::default(),
+            setup: self.setup.clone(),
         }
     }
 }

@@ -10,7 +10,10 @@ use cairn_client_guard::child::{GuardedChild, Program};
 use cairn_client_guard::pauser::CurrentPauser;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_protocol::lease::Term;
+use cairn_client_protocol::status_file::Setup;
 use tokio::sync::watch;
+
+use crate::program::{CHECKSUM_VARIABLE, starts_containers};
 
 /// The inputs of one run.
 pub struct Launch {
@@ -44,6 +47,16 @@ pub trait Workload {
     /// Returns the working directory of hooks.
     fn folder(&self) -> &Path;
 
+    /// Returns its part of the settings that the agent reports.
+    fn setup(&self) -> Setup {
+        Setup::default()
+    }
+
+    /// Returns the file that names a volume outside the state, once the processes have written to it.
+    fn unsaved_volume_file(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Checks that the name may be claimed now.
     async fn check_claim(&self) -> Result<(), Fault> {
         Ok(())
@@ -76,5 +89,18 @@ impl Workload for Program {
 
     fn folder(&self) -> &Path {
         &self.folder
+    }
+
+    fn setup(&self) -> Setup {
+        Setup {
+            addresses: self.addresses.iter().map(|address| address.ip()).collect(),
+            is_unfenced: self.slice.is_none() && starts_containers(&self.command),
+            checksum: std::env::var(CHECKSUM_VARIABLE).ok().and_then(|text| text.parse().ok()),
+            ..Setup::default()
+        }
+    }
+
+    fn unsaved_volume_file(&self) -> Option<PathBuf> {
+        Some(self.slice.as_ref()?.unsaved_volume_file())
     }
 }

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
+use cairn_client_guard::cgroup::Cgroup;
 use cairn_client_guard::messages::PauseEnd;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::cgroup::Cgroup;
 use super::pods::Pods;
 
 /// Interval at which the pods are checked while they freeze.

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cairn_client_guard::cgroup::Cgroup;
 use cairn_client_guard::pauser::Guarded;
 use cairn_client_mount as mount;
 use cairn_store::proc::Process;
 use rustix::process::Pid;
 
-use super::cgroup::{Cgroup, Cgroups};
+use super::cgroup::{Cgroups, terminate};
 use super::directory::{Pod, VolumeDir};
 use super::target;
 
@@ -83,7 +84,7 @@ impl Pods {
     /// Asks a pod to shut down, in place of the kubelet.
     pub(crate) fn terminate(&self, pod: &Pod) {
         if let Some(cgroup) = self.cgroups.of_pod(&pod.uid) {
-            cgroup.terminate();
+            terminate(&cgroup);
         }
     }
 
@@ -112,7 +113,7 @@ impl Pods {
         let mut is_complete = true;
         for pod in self.evicted().iter().filter(|pod| target::is_mounted(&pod.target).is_ok_and(|is| !is)) {
             if let Some(cgroup) = self.cgroups.of_pod(&pod.uid) {
-                cgroup.kill();
+                cgroup.fence();
             }
             is_complete &= target::block(&pod.target).is_ok() && target::is_blocked(&pod.target);
         }
@@ -127,7 +128,7 @@ impl Pods {
 
     /// Returns whether there was a process to kill.
     fn kill(&self) -> io::Result<bool> {
-        Ok(self.cgroups()?.iter().filter(|cgroup| cgroup.kill()).count() > 0)
+        Ok(self.cgroups()?.iter().filter(|cgroup| cgroup.fence()).count() > 0)
     }
 }
 

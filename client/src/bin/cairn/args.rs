@@ -11,11 +11,13 @@ use std::process::ExitCode;
 
 use cairn_client_bench::BenchCommand;
 use cairn_client_guard::args::{GuardArgs, WardArgs};
+use cairn_client_guard::slice::Slice;
 use cairn_client_host::DatabaseArgs;
 use cairn_client_host::args::RunArgs;
 use cairn_client_host::managed::args::{AttendArgs, OrderArgs};
 #[cfg(feature = "kubernetes")]
 use cairn_client_kubernetes::args::KubernetesCommand;
+use cairn_client_service::args::{ServiceCommand, SuperviseArgs};
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::output::{Format, Output};
 use cairn_client_terminal::report::Report;
@@ -111,6 +113,11 @@ pub(crate) enum Command {
     /// at each interval if it changed, on SIGUSR1, and after the command exits. Other signals are forwarded to the
     /// command. The command is stopped before another node can claim the name, and when the agent dies.
     Run(Box<RunArgs>),
+    /// Install a program, a container or a unit as a service that survives its machine.
+    Service {
+        #[command(subcommand)]
+        command: ServiceCommand,
+    },
     /// List the applications: where each runs, whether it is saved, and its standbys.
     Apps(AppsArgs),
     /// Keep the newest version on the contacted node, and print each new version.
@@ -123,17 +130,22 @@ pub(crate) enum Command {
     /// Execute the command of a guard.
     #[command(hide = true)]
     Ward(WardArgs),
+    /// Run containers or a unit as the command of a guard.
+    #[command(hide = true)]
+    Supervise(SuperviseArgs),
     /// Write the mapped pages of files through an agent's mount.
     #[command(hide = true)]
     Flush,
     /// Serve one request on cairn-mount.socket.
     #[command(hide = true)]
     MountService,
-    /// Remove the mount that a killed agent has left.
+    /// Remove the mount that a killed agent has left, after fencing its slice.
     #[command(hide = true)]
     Unmount {
         /// The agent's --state.
         state: PathBuf,
+        #[command(flatten)]
+        slice: Option<Slice>,
     },
     /// Run the failover agent under a cluster manager, which decides when it owns the name.
     #[command(hide = true)]
@@ -263,6 +275,9 @@ fn args_of(found: &clap::ArgMatches) -> Result<Args, clap::Error> {
         }
         (Command::Run(run), Some((_, found))) => run.copies.note_source(found),
         (Command::Attend(attend), Some((_, found))) => attend.copies.note_source(found),
+        (Command::Service { command: ServiceCommand::Add(add) }, Some((_, found))) => {
+            add.note_source(found.subcommand_matches("add").unwrap_or(found));
+        }
         _ => {}
     }
     Ok(args)

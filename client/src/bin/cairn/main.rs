@@ -3,7 +3,8 @@
 //! - `args`: the tree of commands, and its parser; `commands`: the commands, by subject;
 //! - `serve`: runs the commands of the Python package.
 //!
-//! The crates `host`, `bench` and `kubernetes` have `cairn run`, `cairn bench` and the programs of the Helm chart.
+//! The crates `host`, `service`, `bench` and `kubernetes` have `cairn run`, `cairn service`, `cairn bench` and the
+//! programs of the Helm chart.
 
 mod args;
 mod commands;
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
     let args = match args.command {
         // These helper processes must run without the async runtime.
         Command::Guard(guard) => return cairn_client_guard::process::run(guard),
-        Command::Ward(ward) => return cairn_client_guard::process::become_ward(ward),
+        Command::Ward(ward) => return cairn_client_guard::ward::run(ward),
         Command::Flush => return cairn_client_mount::flusher::run(),
         Command::MountService => {
             log();
@@ -118,7 +119,7 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
             }
     );
     let handles_signals = match args.command {
-        Command::Bench { .. } | Command::Run(_) | Command::Attend(_) => true,
+        Command::Bench { .. } | Command::Run(_) | Command::Attend(_) | Command::Supervise(_) => true,
         #[cfg(feature = "kubernetes")]
         Command::Kubernetes { command: KubernetesCommand::Driver(_) | KubernetesCommand::Volume(_) } => true,
         _ => false,
@@ -196,12 +197,17 @@ async fn run_command(
         Command::Claim(args) => claim::run(&client, args, output).await,
         Command::Renew(args) => renew::run(&client, args, output).await,
         Command::Release(args) => release::run(&client, args, output).await,
-        Command::Run(args) => cairn_client_host::run(&globals, *args).await,
+        Command::Run(args) => {
+            cairn_client_service::check_container(&args)?;
+            cairn_client_host::run(&globals, *args).await
+        }
+        Command::Service { command } => cairn_client_service::run(&globals, command, output).await,
+        Command::Supervise(args) => Box::pin(cairn_client_service::supervise(args, output)).await,
         Command::Apps(args) => apps::run(&client, args, output).await,
         Command::Attend(args) => cairn_client_host::attend(&globals, *args).await,
         Command::Order(args) => cairn_client_host::order(&globals, args, output).await,
         Command::Follow(args) => follow::run(&client, &globals, args, output, waiting).await,
-        Command::Unmount { state } => cairn_client_host::unmount(&state),
+        Command::Unmount { state, slice } => cairn_client_host::unmount(&state, slice).await,
         // Handled in `main`.
         Command::Guard(_) | Command::Ward(_) | Command::Flush | Command::MountService => Ok(0),
         Command::Database(_) | Command::Serve { .. } => Ok(0),

@@ -8,10 +8,9 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use cairn_client_guard::cgroup::{children, is_unified, write};
 use cairn_store::proc::Process;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-
-use crate::agent::cgroup::{children, is_unified, write};
 
 /// The guards' cgroup in version 2, where only the root of a real host can have both processes and children.
 const GROUP: &str = "cairn-guards";

@@ -9,7 +9,7 @@ const EXAMPLES: &str = "  cairn save app/db state.db                    Save a f
 const GROUPS: [(&str, &[&str]); 6] = [
     ("saving and loading", &["save", "load", "ls", "show", "history", "rm", "watch", "follow", "spool"]),
     ("older versions", &["pin", "unpin", "retain", "rollback"]),
-    ("applications", &["run", "apps", "move", "place", "maintenance"]),
+    ("applications", &["service", "run", "apps", "move", "place", "maintenance"]),
     ("ownership", &["claim", "renew", "release"]),
     ("the cluster", &["node", "cluster", "key", "access", "global", "meta", "bench"]),
     ("the shell", &["completions", "man"]),

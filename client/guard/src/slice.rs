@@ -1,0 +1,204 @@
+//! The gate and the cgroup of an application whose processes an engine or systemd starts.
+//!
+//! The *gate* is a file in `/run` that exists only while the application may run here. A unit asserts that it exists, and a
+//! container mounts it. Neither can therefore start on a standby, whether at a boot, by a restart policy or by hand. Once
+//! started, they run in the slice's cgroup, where the guard freezes and kills them without their manager's help.
+
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cairn_store::name::Name;
+use rustix::process::Pid;
+use tokio::time::{Instant, sleep};
+
+use crate::cgroup::{self, Cgroup};
+
+const CGROUPS: &str = "/sys/fs/cgroup";
+const GATES: &str = "/run/cairn-gates";
+/// The cgroup below a unit's own, into which its processes are moved to be frozen.
+const INNER: &str = "cairn";
+/// Maximum number of characters of the application's name in an id.
+const NAME_CHARS_MAX: usize = 40;
+/// Interval at which a fence is repeated.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Time for which a fenced cgroup must stay empty, unless its manager removes it. systemd may still be running through the
+/// commands of a start.
+const QUIET: Duration = Duration::from_millis(250);
+
+/// The processes that a [`Slice`] holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Tenant {
+    /// Any that the user's command puts there.
+    Custom,
+    /// The containers of Docker or Podman.
+    Containers,
+    /// A service of systemd.
+    Unit,
+}
+
+/// One application's gate and cgroup.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub struct Slice {
+    /// Name of the slice without its suffix, and of the gate.
+    #[arg(long = "slice", required = false, requires = "tenant", value_parser = parse_id)]
+    pub id: String,
+    /// Processes in the slice.
+    #[arg(long, required = false, requires = "id")]
+    pub tenant: Tenant,
+}
+
+fn parse_id(text: &str) -> Result<String, &'static str> {
+    let is_own = text.starts_with("cairn_") && text.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    is_own.then(|| text.into()).ok_or("Cairn has not created this slice")
+}
+
+impl Slice {
+    /// Returns the slice for the state at this absolute path. The agents of a trial on one machine thus get different ones.
+    pub fn new(name: &Name, state: &Path, tenant: Tenant) -> Self {
+        let state: PathBuf = state.components().collect();
+        let hash = blake3::hash(&[name.as_str().as_bytes(), state.as_os_str().as_bytes()].join(&0)).to_hex();
+        // A dash would nest the slice.
+        let readable = name.as_str().replace(|it: char| !it.is_ascii_alphanumeric(), "_");
+        Self { id: format!("cairn_{readable:.NAME_CHARS_MAX$}_{hash:.8}"), tenant }
+    }
+
+    /// Returns the flags that pass the slice to another process.
+    pub fn flags(&self) -> [String; 2] {
+        [format!("--slice={}", self.id), format!("--tenant={:?}", self.tenant).to_lowercase()]
+    }
+
+    /// Returns the name of its unit and of its cgroup.
+    pub fn unit(&self) -> String {
+        format!("{}.slice", self.id)
+    }
+
+    /// Returns the path of its gate.
+    pub fn gate(&self) -> PathBuf {
+        Path::new(GATES).join(&self.id)
+    }
+
+    /// Returns the file that names a volume outside the state, once a container of this run has written to it.
+    pub fn unsaved_volume_file(&self) -> PathBuf {
+        self.gate().with_extension("unsaved")
+    }
+
+    /// Returns the file that exists once the manager has completed the start of this run.
+    pub fn started_file(&self) -> PathBuf {
+        self.gate().with_extension("started")
+    }
+
+    /// Returns the file that its agent locks. It is not beside the state, because a fence must wait for no disk.
+    pub fn lock_file(&self) -> PathBuf {
+        self.gate().with_extension("lock")
+    }
+
+    /// Returns its cgroup, which may not exist yet.
+    pub fn cgroup(&self) -> Cgroup {
+        self.root().join(self.unit())
+    }
+
+    fn root(&self) -> Cgroup {
+        match self.tenant {
+            Tenant::Custom | Tenant::Containers => Cgroup::root(CGROUPS.as_ref()),
+            // systemd does not use the freezer of version 1.
+            Tenant::Unit => Cgroup::unified_root(CGROUPS.as_ref()),
+        }
+    }
+
+    /// Returns whether the command only calls a manager. The daemons that this leaves behind may serve others too, as
+    /// Podman's DNS server does, so the guard must not adopt them.
+    pub fn is_managed(&self) -> bool {
+        self.tenant != Tenant::Custom
+    }
+
+    /// Creates the cgroup and the directory of the gate, if they are missing.
+    pub fn create(&self) -> io::Result<()> {
+        if !self.root().path.join("cgroup.procs").exists() {
+            return Err(io::Error::other(format!("{CGROUPS} has no suitable hierarchy with a freezer")));
+        }
+        fs::create_dir_all(self.cgroup().path).and_then(|()| fs::create_dir_all(GATES))
+    }
+
+    /// Lets the application start.
+    pub(crate) fn open(&self) -> io::Result<()> {
+        self.create()?;
+        self.cgroup().lift_fence();
+        fs::write(self.gate(), "")
+    }
+
+    pub(crate) fn close_gate(&self) {
+        // The gate may be closed already.
+        let _ = fs::remove_file(self.gate());
+    }
+
+    /// Closes the gate, and kills the processes. Returns whether there were any.
+    pub(crate) fn fence(&self) -> bool {
+        self.close_gate();
+        let _ = [self.started_file(), self.unsaved_volume_file()].map(fs::remove_file);
+        self.cgroup().fence()
+    }
+
+    /// Fences the application, and waits until its processes have exited.
+    pub async fn until_fenced(&self) {
+        let mut quiet_at = Instant::now() + QUIET;
+        loop {
+            if self.fence() {
+                quiet_at = Instant::now() + QUIET;
+            } else if quiet_at <= Instant::now() || cgroup::children(&self.cgroup().path).is_empty() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns its processes.
+    pub fn processes(&self) -> Vec<Pid> {
+        self.cgroup().processes()
+    }
+
+    /// Returns the cgroups that freeze the application.
+    ///
+    /// A unit's own cgroup must not be frozen: at a stop or a reload, systemd 252 thaws it, and systemd 257 hangs.
+    pub(crate) fn freezers(&self) -> Vec<Cgroup> {
+        let slice = self.cgroup();
+        if self.tenant != Tenant::Unit {
+            return vec![slice];
+        }
+        let inner = cgroup::children(&slice.path).into_iter().flat_map(|unit| cgroup::children(&unit));
+        // systemd starts the stop and reload commands of a unit with `Delegate=` in `.control`.
+        let inner = inner.filter(|dir| !dir.ends_with(".control"));
+        inner.filter_map(|dir| Some(slice.join(dir.strip_prefix(&slice.path).ok()?))).collect()
+    }
+
+    /// Moves processes into the [freezers](Self::freezers). Returns whether all were there already.
+    pub(crate) fn gather(&self) -> io::Result<bool> {
+        let mut is_complete = true;
+        for unit in cgroup::children(&self.cgroup().path).iter().filter(|_| self.tenant == Tenant::Unit) {
+            let inner = unit.join(INNER);
+            for pid in cgroup::members(unit) {
+                fs::create_dir(&inner).or_else(|error| if inner.exists() { Ok(()) } else { Err(error) })?;
+                is_complete = false;
+                // The process may have exited. Otherwise the next call finds it again.
+                let _ = cgroup::write(&inner.join("cgroup.procs"), &pid.as_raw_nonzero().to_string());
+            }
+        }
+        Ok(is_complete)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn similar_names_and_other_states_get_other_slices() {
+        let id = |name: &str, state: &str| Slice::new(&name.parse().unwrap(), state.as_ref(), Tenant::Unit).id;
+        assert_eq!(id("db/main", "/srv/db/"), id("db/main", "/srv//db"));
+        assert!(![id("db-main", "/srv/db"), id("db/main", "/srv/2")].contains(&id("db/main", "/srv/db")));
+        assert!(parse_id(&id(&"a.-".repeat(85), "/a")).is_ok_and(|id| id.len() < 64));
+        assert!(parse_id("system").is_err() && parse_id("cairn_/../system").is_err());
+    }
+}

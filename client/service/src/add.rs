@@ -1,0 +1,183 @@
+//! `cairn service add`: plans the files, checks the machine, installs them, and waits for the agent.
+
+mod plan;
+mod wait;
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::{Path, PathBuf};
+
+use cairn_client_files::folder_of;
+use cairn_client_host::local_node::Home;
+use cairn_client_host::state::read_mark_of;
+use cairn_client_protocol::api::Code;
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::report::Report;
+use cairn_client_views::View;
+use cairn_store::name::Name;
+use cairn_store::node::NodeName;
+use serde::Serialize;
+
+use crate::args::AddArgs;
+use crate::checks;
+use crate::files::Generated;
+use crate::unit::{Unit, systemctl};
+use crate::workload::Workload;
+use plan::Plan;
+
+/// The result of the command.
+#[derive(Serialize)]
+struct Added<'a> {
+    name: &'a Name,
+    unit: &'a str,
+    files: &'a [Generated],
+    changed: bool,
+    /// This machine's node, and the one that runs the application. `None` for a dry run.
+    node: Option<NodeName>,
+    owner: Option<NodeName>,
+}
+
+impl View for Added<'_> {
+    fn table(&self) -> String {
+        let (name, files) = (self.name, self.files.iter());
+        let Some((node, owner)) = self.node.as_ref().zip(self.owner.as_ref()) else {
+            return files
+                .map(|file| format!("# {}\n{}", file.path.display(), file.text))
+                .collect::<Vec<_>>()
+                .join("\n");
+        };
+        let verb = if self.changed { "wrote" } else { "kept" };
+        let written: String = files.map(|file| format!("{verb} {}\n", file.path.display())).collect();
+        match node == owner {
+            true => format!("{written}{name} runs on {node}"),
+            false => format!("{written}{name} runs on {owner}, and {node} stands by"),
+        }
+    }
+}
+
+pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Result<(), Report> {
+    let dry_run = args.dry_run;
+    if !dry_run {
+        checks::machine()?;
+    }
+    let plan = Plan::new(globals, args).await?;
+    let (name, unit) = (&plan.run.name, Unit::of_agent(&plan.run.name));
+    let changed = !plan.files.iter().all(Generated::is_current);
+    let added = Added { name, unit: &unit.0, files: &plan.files, changed, node: None, owner: None };
+    if dry_run {
+        return output.print(&added);
+    }
+    let home = Home::find(&globals.endpoints(), globals.timeout(), None).await?;
+    let client = home.client(globals.timeout()).await?;
+    let is_active = unit.show(["ActiveState"]).await? == ["active"];
+    if let Some(workload) = &plan.workload {
+        workload.check_alone().await?;
+        workload.fetch_images().await?;
+    }
+    if changed || !is_active {
+        if !is_active {
+            // An agent that was started by hand has the lock.
+            unit.stop().await?;
+            home.lock(name)?;
+        }
+        checks::state(&plan.run, is_active)?;
+        let is_first = check_data(&plan, &home, &client, output).await?;
+        install(&plan, &unit, is_first, output).await?;
+    }
+    unit.call("enable").run().await?;
+    let app = wait::until_ready(name, &unit, &home.node, &client, globals.timeout).await?;
+    app.warnings.iter().for_each(|warning| output.warn(&warning.message));
+    output.print(&Added { node: Some(home.node), owner: app.node, ..added })
+}
+
+/// Checks that the data has room here and on other nodes. Returns whether it becomes the first version.
+async fn check_data(plan: &Plan, home: &Home, client: &Client, output: &Output) -> Result<bool, Report> {
+    let run = &plan.run;
+    let saved_size = match client.show(&run.name).await {
+        Ok(shown) => shown.summary.size.or(shown.lease.map(|_| 0)),
+        Err(error) if error.code == Code::NotFound => None,
+        Err(error) => return Err(error.into()),
+    };
+    let is_new_here = read_mark_of(&run.state).is_none();
+    let volumes = match &plan.workload {
+        Some(workload) => check_volumes(workload, is_new_here && saved_size.is_none(), output).await?,
+        None => Vec::new(),
+    };
+    let is_installed = plan.files.last().is_some_and(|unit| unit.path.exists());
+    let unused = volumes.iter().chain(is_new_here.then_some(&run.state));
+    for path in unused.filter(|path| saved_size.is_some() && !is_installed && !checks::is_blank(path)) {
+        let (name, path) = (&run.name, path.display());
+        output.warn(&format!("{name} already has data in the cluster, so the files in {path} are kept but not used"));
+    }
+    let mut first_size = 0;
+    if is_new_here {
+        let selection = run.selection.clone().into();
+        let size_of = |path: &PathBuf| checks::size_of(path, &selection);
+        let arriving = saved_size.unwrap_or_else(|| volumes.iter().map(size_of).sum());
+        if saved_size.is_none() {
+            first_size = arriving + size_of(&run.state);
+        }
+        // The node holds one copy, and receives the next. Without a mount, the agent also keeps a mirror there.
+        let copies = if run.capture()?.is_mounted() { 2 } else { 3 };
+        checks::room(&[(&run.state, arriving), (home.spool.dir(), copies * saved_size.unwrap_or(first_size))])?;
+    }
+    checks::cluster(&client.nodes().await?, &home.node, first_size, run.sync && !run.allow_single_copy)?
+        .inspect(|warning| output.warn(warning));
+    Ok(saved_size.is_none())
+}
+
+/// Returns the directories of the original volumes. If they are about to be copied, says which data each volume gets.
+async fn check_volumes(workload: &Workload, is_first: bool, output: &Output) -> Result<Vec<PathBuf>, Report> {
+    let originals = workload.original_volumes().await?;
+    for (key, name) in workload.moved_volumes().into_iter().filter(|_| is_first) {
+        let folder = workload.site.folder(&key);
+        match (originals.contains_key(&key), folder.exists()) {
+            // The application may have used the original again, after an interrupted installation.
+            (true, true) => {
+                let message = format!("{} exists, and may be older than the volume {name}", folder.display());
+                return Err(Report::invalid(message, "move it out of the state, so that the volume is copied again"));
+            }
+            (true, false) => output.note(format_args!("copying the volume {name} to {}", folder.display())),
+            (false, false) => output.note(format_args!("this machine has no volume {name}, so it starts empty")),
+            (false, true) => {}
+        }
+    }
+    Ok(originals.into_values().collect())
+}
+
+/// Each step can be repeated after an interruption.
+async fn install(plan: &Plan, unit: &Unit, is_first: bool, output: &Output) -> Result<(), Report> {
+    if let Some(workload) = &plan.workload {
+        workload.site.slice.create().map_err(Report::io("cannot create the application's cgroup"))?;
+        workload.warning().await?.inspect(|warning| output.warn(warning));
+    }
+    create_folders(plan).map_err(Report::io(format!("cannot create {}", plan.run.state.display())))?;
+    unit.stop().await?;
+    if let Some(workload) = &plan.workload {
+        workload.stop_unsupervised().await?;
+        if is_first {
+            workload.take_over_volumes().await?;
+        }
+    }
+    plan.files.iter().try_for_each(Generated::write)?;
+    systemctl("daemon-reload").run().await?;
+    systemctl("start").with(["--no-block", &unit.0]).run().await
+}
+
+/// Creates the directory that the application writes to, for its user.
+fn create_folders(plan: &Plan) -> std::io::Result<()> {
+    let state = &plan.run.state;
+    let folder: &Path = if checks::is_folder(state) { state } else { folder_of(state) };
+    if folder.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(folder_of(folder))?;
+    // A container's user may be any, so it must be able to enter the directory.
+    DirBuilder::new()
+        .mode(if plan.has_default_state || plan.workload.is_none() { 0o700 } else { 0o755 })
+        .create(folder)?;
+    let user = plan.run.program.user.as_ref();
+    chown(folder, user.map(|user| user.uid.as_raw()), user.map(|user| user.gid.as_raw()))
+}

@@ -1,0 +1,68 @@
+//! Waits until a new agent runs its application, or stands by.
+
+use std::time::Duration;
+
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::apps::{App, AppState, WarningKind};
+use cairn_client_requests::connection::Client;
+use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
+use cairn_store::node::NodeName;
+use tokio::time::{Instant, sleep};
+
+use crate::tool::Tool;
+use crate::unit::Unit;
+
+/// Longest wait without `--timeout`. It includes the first save.
+const WAIT_MAX: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which the agent must be ready. A node's report may still be about the agent that this one replaces.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
+/// Number of lines of a failed agent's log in the error.
+const LOG_LINES: &str = "12";
+
+pub(super) async fn until_ready(
+    name: &Name,
+    unit: &Unit,
+    node: &NodeName,
+    client: &Client,
+    limit: Option<Duration>,
+) -> Result<App, Report> {
+    let limit = limit.unwrap_or(WAIT_MAX);
+    let hint = format!("see `journalctl -u '{}'`; the agent keeps trying until `cairn service rm {name}`", unit.0);
+    let begun = Instant::now();
+    let mut unready_at = begun;
+    loop {
+        let [state, status] = unit.show(["SubState", "StatusText"]).await?;
+        if state == "failed" || state.starts_with("auto-restart") {
+            let log =
+                Tool::new("journalctl").with(["--output=cat", "--lines", LOG_LINES, "--unit", &unit.0]).read().await;
+            let message = format!("{name} has failed to start:\n{}", log.unwrap_or(status));
+            return Err(Report { hint: Some(hint), ..Report::internal(message) });
+        }
+        let app = client.apps(name.as_str()).await?.apps.into_iter().find(|app| app.name == *name);
+        match app.filter(|app| state == "running" && is_ready(app, node)) {
+            Some(mut app) if unready_at.elapsed() >= SETTLED_AFTER => {
+                // The first save of an empty state is not due yet.
+                app.warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
+                return Ok(app);
+            }
+            Some(_) => {}
+            None if begun.elapsed() >= limit => {
+                return Err(Error::unavailable(format!("{name} is not ready after {limit:?}: {status}"))
+                    .hint(hint)
+                    .into());
+            }
+            None => unready_at = Instant::now(),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn is_ready(app: &App, node: &NodeName) -> bool {
+    if app.node.as_ref() == Some(node) {
+        app.is_healthy()
+    } else {
+        app.state == AppState::Running && app.standbys.iter().any(|standby| standby.node == *node)
+    }
+}

@@ -1,0 +1,103 @@
+//! Arguments of `cairn service` and `cairn supervise`.
+
+use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
+
+use cairn_client_guard::slice::Slice;
+use cairn_client_host::args::RunArgs;
+use cairn_store::name::Name;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
+
+/// The default of `--state`, which holds only named volumes.
+pub(crate) const VOLUMES_STATE: &str = "/var/lib/cairn-volumes/NAME/";
+/// The defaults that differ from those of `cairn run`. The lease outlasts a stalled disk or a few elections, and the grace
+/// period the 10 s that an engine gives each container.
+const DEFAULTS: [(&str, &str); 3] = [("lease", "15s"), ("on_outage", "freeze"), ("grace", "1m")];
+/// The flags that `cairn service add` writes itself, after it has completed their values.
+const REWRITTEN: [&str; 5] = ["state", "standby", "container", "compose", "unit"];
+
+/// The subcommands of `cairn service`.
+#[derive(Debug, clap::Subcommand)]
+pub enum ServiceCommand {
+    /// Install an application on this machine, and wait until it runs or stands by.
+    ///
+    /// Run the same command on each machine that may run the application. It writes a unit for `cairn run --standby`,
+    /// which starts now and at every boot. Repeat it with other flags to change the unit.
+    Add(Box<AddArgs>),
+    /// Stop an application on this machine, and remove its unit. Its data stays.
+    Rm {
+        /// Name of the application.
+        name: Name,
+    },
+}
+
+/// Arguments of `cairn service add`.
+#[derive(Debug, Args)]
+#[command(mut_args = for_service)]
+pub struct AddArgs {
+    /// Print the files, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    /// The flags that the agent receives as they were typed.
+    #[arg(skip)]
+    pub(crate) flags: Vec<OsString>,
+}
+
+/// Adapts a flag of `cairn run`.
+fn for_service(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "state" => arg.required(false).default_value(VOLUMES_STATE),
+        // These are implied.
+        "standby" | "container" => arg.hide(true),
+        id => match default_of(id) {
+            Some(value) => arg.default_value(value),
+            None => arg,
+        },
+    }
+}
+
+fn default_of(id: &str) -> Option<&'static str> {
+    DEFAULTS.into_iter().find_map(|(known, value)| (known == id).then_some(value))
+}
+
+impl AddArgs {
+    /// Records the flags for the agent, in an order that does not depend on the command line.
+    pub fn note_source(&mut self, found: &ArgMatches) {
+        for arg in RunArgs::augment_args(clap::Command::new("run")).get_arguments() {
+            let id = arg.get_id().as_str();
+            let is_set = found.value_source(id) == Some(ValueSource::CommandLine) || default_of(id).is_some();
+            let Some(long) = arg.get_long().filter(|_| is_set && !REWRITTEN.contains(&id)) else { continue };
+            if arg.get_action().takes_values() {
+                self.flags.extend(found.get_raw(id).into_iter().flatten().map(|value| flag(long, value)));
+            } else {
+                self.flags.push(format!("--{long}").into());
+            }
+        }
+    }
+}
+
+/// Returns `--NAME=VALUE`.
+pub(crate) fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
+    [format!("--{name}=").as_ref(), value.as_ref()].into_iter().collect()
+}
+
+/// Arguments of `cairn supervise`.
+#[derive(Debug, Args)]
+pub struct SuperviseArgs {
+    /// The agent's --state.
+    pub(crate) state: PathBuf,
+    #[command(flatten)]
+    pub(crate) slice: Slice,
+    /// Directory of a Compose project.
+    #[arg(long)]
+    pub(crate) compose: Option<PathBuf>,
+    /// A service of systemd.
+    #[arg(long)]
+    pub(crate) unit: Option<String>,
+    /// A command that runs a container.
+    #[arg(last = true)]
+    pub(crate) command: Vec<OsString>,
+}

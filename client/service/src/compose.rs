@@ -1,0 +1,276 @@
+//! A Compose project. An override file gives its services the slice, the gate and the volumes in the state.
+//!
+//! Compose reads that file by itself, so the user's own `compose up` cannot start a second copy either.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cairn_client_terminal::programs::on_path;
+use cairn_client_terminal::report::Report;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+
+use crate::engine::{Engine, GATE_TARGET, LABEL};
+use crate::files::{self, Generated};
+use crate::tool::Tool;
+use crate::volumes::{Site, is_volume_name};
+
+/// The files that Compose searches for.
+const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The name of Cairn's file if the user has an override.
+const SECOND_OVERRIDE: &str = "compose.cairn.yaml";
+/// The arguments that print the project. A service of an inactive profile must not use the original volumes either.
+const CONFIG: [&str; 3] = ["--profile", "*", "config"];
+
+/// A project as the user's files describe it.
+pub(crate) struct Project {
+    pub(crate) engine: Engine,
+    /// Compose, with those files.
+    compose: Tool,
+    override_path: PathBuf,
+    config: Config,
+}
+
+/// The output of `compose config`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Config {
+    /// Compose 1 prints none.
+    name: String,
+    #[serde(skip)]
+    is_compose_1: bool,
+    services: BTreeMap<String, Service>,
+    volumes: BTreeMap<String, Volume>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Service {
+    image: Option<String>,
+    build: Option<IgnoredAny>,
+    profiles: Option<IgnoredAny>,
+    #[serde(default)]
+    volumes: Vec<Value>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Volume {
+    name: Option<String>,
+    driver: Option<String>,
+    driver_opts: Option<IgnoredAny>,
+}
+
+/// Returns the source of a mount in the short or the long syntax, and whether it is writable.
+fn source_of(mount: &Value) -> Option<(&str, bool)> {
+    match mount.as_str() {
+        Some(short) => {
+            short.split_once(':').map(|(source, rest)| (source, !rest.split([':', ',']).any(|it| it == "ro")))
+        }
+        None => Some((mount.get("source")?.as_str()?, mount.get("read_only") != Some(&json!(true)))),
+    }
+}
+
+impl Config {
+    fn sources(&self) -> impl Iterator<Item = &str> {
+        let mounts = self.services.values().flat_map(|service| &service.volumes);
+        mounts.filter_map(source_of).filter_map(|(source, is_writable)| is_writable.then_some(source))
+    }
+
+    fn moved_volumes(&self, site: &Site) -> BTreeMap<String, String> {
+        let keys = self.sources().filter(|source| is_volume_name(source) && site.takes_volumes(self.sources()));
+        let original = |key: &str| {
+            let Volume { name, driver, driver_opts } = self.volumes.get(key)?;
+            let is_plain = driver.as_ref().is_none_or(|driver| driver == "local") && driver_opts.is_none();
+            is_plain.then(|| name.clone().unwrap_or_else(|| format!("{}_{key}", self.name)))
+        };
+        keys.filter_map(|key| Some((key.into(), original(key)?))).collect()
+    }
+
+    /// Returns the override. Compose merges the mounts of a service by their targets.
+    fn overrides(&self, site: &Site, cgroup_parent: &str) -> Value {
+        let moved = self.moved_volumes(site);
+        let replace = |mount: &Value| {
+            let (key, is_writable) = source_of(mount).filter(|(key, _)| moved.contains_key(*key))?;
+            let mut replaced = mount.clone();
+            match &mut replaced {
+                Value::String(short) => short.replace_range(..key.len(), &site.volume(key)),
+                // In the long syntax, Compose 1 gives a new container the volume of the former one.
+                long if long.pointer("/volume/subpath").is_none() => {
+                    let mode = if is_writable { "rw" } else { "ro" };
+                    let copy = if long.pointer("/volume/nocopy") == Some(&json!(true)) { ",nocopy" } else { "" };
+                    *long = format!("{}:{}:{mode}{copy}", site.volume(key), long.get("target")?.as_str()?).into();
+                }
+                long => *long.get_mut("source")? = site.volume(key).into(),
+            }
+            Some(replaced)
+        };
+        let gate = json!({
+            "type": "bind",
+            "source": site.slice.gate(),
+            "target": GATE_TARGET,
+            "read_only": true,
+            // Compose 1 lacks this option, and never creates the source.
+            "bind": if self.is_compose_1 { json!({}) } else { json!({ "create_host_path": false }) },
+        });
+        let services = self.services.iter().map(|(name, service)| {
+            let volumes: Value = service.volumes.iter().filter_map(replace).chain([gate.clone()]).collect();
+            (name, json!({ "cgroup_parent": cgroup_parent, "labels": { LABEL: site.slice.id }, "volumes": volumes }))
+        });
+        // `compose down --volumes` spares an external volume.
+        let volumes = moved.keys().map(|key| (site.volume(key), json!({ "external": true })));
+        json!({ "services": services.collect::<Value>(), "volumes": volumes.collect::<Value>() })
+    }
+}
+
+impl Project {
+    pub(crate) async fn read(dir: &Path) -> Result<Self, Report> {
+        let dir = std::path::absolute(dir).map_err(Report::io("cannot find the project"))?;
+        let main = FILES.into_iter().find(|name| dir.join(name).is_file()).ok_or_else(|| {
+            Report::invalid(format!("{} has no compose.yaml", dir.display()), "pass the project's directory")
+        })?;
+        let variables = fs::read_to_string(dir.join(".env")).unwrap_or_default();
+        let variable = |key| variables.lines().find_map(|line| line.trim_start_matches("export ").strip_prefix(key));
+        if variable("COMPOSE_FILE=").is_some() {
+            let hint = "merge those files into compose.yaml, or list them under its `include`";
+            return Err(Report::invalid(
+                "the project's .env sets COMPOSE_FILE, so Compose would ignore an override",
+                hint,
+            ));
+        }
+        let override_of = |name: &str| dir.join(name.replace(".y", ".override.y"));
+        let users = FILES.into_iter().map(override_of).find(|path| path.exists() && !files::is_generated(path));
+        let override_path = if users.is_some() { dir.join(SECOND_OVERRIDE) } else { override_of(main) };
+        let engine = Engine(Tool::new("docker"));
+        let compose = find_compose(&engine).await?.in_folder(dir.clone()).with(["--file", main]);
+        let compose = compose.with(users.iter().flat_map(|path| [Path::new("--file"), path]));
+        let mut config: Config = serde_yaml_ng::from_str(&compose.with(CONFIG).read().await?)
+            .map_err(|error| Report::internal(format!("cannot read the output of `compose config`: {error}")))?;
+        if config.name.is_empty() {
+            config.is_compose_1 = true;
+            let real = dir.canonicalize().unwrap_or_else(|_| dir.clone());
+            let name = variable("COMPOSE_PROJECT_NAME=").or_else(|| real.file_name()?.to_str()).unwrap_or_default();
+            config.name =
+                name.to_lowercase().replace(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it), "");
+        }
+        Ok(Self { engine, compose, override_path, config })
+    }
+
+    /// Returns the paths and the named volumes that the services may write to.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &str> {
+        self.config.sources()
+    }
+
+    /// Returns the volumes that move into the state: their keys, with the names that the engine has for them.
+    pub(crate) fn moved_volumes(&self, site: &Site) -> BTreeMap<String, String> {
+        self.config.moved_volumes(site)
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.override_path.ends_with(SECOND_OVERRIDE).then(|| {
+            format!(
+                "the project has its own override, so a plain `compose up` would start a copy that is neither fenced nor \
+                 saved; always add --file {SECOND_OVERRIDE} after the project's files"
+            )
+        })
+    }
+
+    pub(crate) async fn override_file(&self, site: &Site) -> Result<Generated, Report> {
+        let overrides = self.config.overrides(site, &self.engine.cgroup_parent(&site.slice).await?);
+        let text = serde_yaml_ng::to_string(&overrides).map_err(|error| Report::internal(error.to_string()))?;
+        Ok(Generated::gate(self.override_path.clone(), &site.slice, &text))
+    }
+
+    /// Returns the ids of the project's containers.
+    pub(crate) async fn ids(&self) -> Result<Vec<String>, Report> {
+        self.engine.ids(Some(format!("label=com.docker.compose.project={}", self.config.name))).await
+    }
+
+    /// Checks that Compose accepts the override, and that a unit would run the same project as the user has so far.
+    pub(crate) async fn check(&self, site: &Site) -> Result<(), Report> {
+        let text = self.override_file(site).await?.text;
+        let draft = tempfile::NamedTempFile::new().and_then(|draft| fs::write(&draft, text).map(|()| draft));
+        let draft = draft.map_err(Report::io("cannot write a temporary file"))?;
+        self.compose.with([Path::new("--file"), draft.path()]).with(CONFIG).run().await?;
+        let config = self.compose.with(CONFIG);
+        if config.clone().like_unit().read().await != config.read().await {
+            return Err(Report::invalid("the project depends on variables of this shell", "set them in its .env"));
+        }
+        let dir = cairn_client_files::folder_of(&self.override_path).display();
+        let here = self.engine.ids(Some(format!("label=com.docker.compose.project.working_dir={dir}"))).await?;
+        let own = self.ids().await?;
+        if here.iter().any(|id| !own.contains(id)) {
+            let message = format!("{dir} has containers under another project name than {}", self.config.name);
+            return Err(Report::invalid(
+                message,
+                "set their name as COMPOSE_PROJECT_NAME in its .env, or remove them",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Pulls or builds the missing images, so that a takeover needs neither.
+    pub(crate) async fn fetch_images(&self) -> Result<(), Report> {
+        for (name, Service { image, build, .. }) in
+            self.config.services.iter().filter(|(_, it)| it.profiles.is_none())
+        {
+            if image.is_none() || !self.engine.has_image(image.as_deref().unwrap_or_default()).await {
+                self.compose.with([if build.is_some() { "build" } else { "pull" }, name]).slow().run().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the project's containers that lack the gate, and keeps them from starting at a boot.
+    pub(crate) async fn stop_ungated(&self, site: &Site) -> Result<(), Report> {
+        let all = self.ids().await?;
+        let all = self.engine.inspect(all).await?;
+        let ids: Vec<String> = all.into_iter().filter(|it| !it.is_gated_by(&site.slice)).map(|it| it.id).collect();
+        self.engine.apply(&["update", "--restart=no"], &ids).await?;
+        self.engine.apply(&["stop"], &ids).await
+    }
+
+    /// Starts new containers. The override is written again, because the user may have added a service.
+    pub(crate) async fn start(&self, site: &Site) -> Result<(), Report> {
+        self.override_file(site).await?.write()?;
+        self.with_override(&["up", "--detach", "--force-recreate"]).await
+    }
+
+    pub(crate) async fn stop(&self) -> Result<(), Report> {
+        self.with_override(&["stop"]).await
+    }
+
+    async fn with_override(&self, args: &[&str]) -> Result<(), Report> {
+        self.compose.with([Path::new("--file"), &self.override_path]).with(args).slow().run().await
+    }
+}
+
+async fn find_compose(engine: &Engine) -> Result<Tool, Report> {
+    let plugin = engine.0.with(["compose"]);
+    if plugin.with(["version"]).run().await.is_ok() {
+        return Ok(plugin);
+    }
+    let missing = || Report::invalid("Docker Compose is not installed", "install the package docker-compose");
+    on_path("docker-compose").map(Tool::new).ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_local_volume_moves_for_all_its_services() {
+        let text = "
+            name: shop
+            services:
+              db: { volumes: ['data:/data:rw', 'nfs:/backup:rw', 'fonts:/fonts:ro', /anonymous] }
+              web: { volumes: [{ type: volume, source: data, target: /in, read_only: true }] }
+            volumes: { data: {}, fonts: {}, nfs: { driver_opts: { type: nfs } } }";
+        let config: Config = serde_yaml_ng::from_str(text).unwrap();
+        assert_eq!(config.moved_volumes(&Site::example()), [("data".into(), "shop_data".into())].into());
+        let services = &config.overrides(&Site::example(), "parent")["services"];
+        assert_eq!(services["db"]["volumes"][0], "cairn_db_data:/data:rw");
+        assert_eq!(source_of(&services["web"]["volumes"][0]), Some(("cairn_db_data", false)));
+        assert!(["db", "web"].iter().all(|name| services[name]["volumes"][1]["target"] == GATE_TARGET));
+    }
+}

@@ -1,0 +1,97 @@
+//! A unit of systemd: an agent's own, or one that an agent runs.
+
+use std::collections::BTreeMap;
+
+use cairn_client_guard::slice::Slice;
+use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
+
+use crate::tool::Tool;
+
+/// The units that run Cairn itself start with these words.
+const OWN_UNITS: [&str; 3] = ["cairnd.", "cairn-run@", "cairn-mount"];
+
+/// The name of a unit.
+#[derive(Clone, Debug)]
+pub(crate) struct Unit(pub(crate) String);
+
+pub(crate) fn systemctl(verb: &str) -> Tool {
+    Tool::new("systemctl").with([verb])
+}
+
+/// Escapes a name as systemd-escape(1) does.
+pub(crate) fn escape(name: &Name) -> String {
+    name.as_str().replace('-', r"\x2d").replace('/', "-")
+}
+
+impl Unit {
+    /// Returns the unit of an agent. It takes the place of an instance of the package's template.
+    pub(crate) fn of_agent(name: &Name) -> Self {
+        Self(format!("cairn-run@{}.service", escape(name)))
+    }
+
+    /// Finds a service that an agent can run, by any of its names.
+    pub(crate) async fn find(typed: &str) -> Result<Self, Report> {
+        let [id, load, kind, parts] = Self(typed.into()).show(["Id", "LoadState", "Type", "ConsistsOf"]).await?;
+        let list = "see `systemctl list-units --all --type service`";
+        let (why, hint) = match kind.as_str() {
+            _ if typed.contains(['*', '?', '[']) => ("is a pattern", list.into()),
+            _ if load == "masked" => ("is masked", format!("run `systemctl unmask {id}`")),
+            _ if load != "loaded" || !id.ends_with(".service") => ("is not an installed service", list.into()),
+            _ if OWN_UNITS.iter().any(|own| id.starts_with(own)) => ("belongs to Cairn", list.into()),
+            "oneshot" if parts.is_empty() => ("keeps no process running", list.into()),
+            "oneshot" => ("only groups other units", format!("name one of them: {parts}")),
+            _ => return Ok(Self(id)),
+        };
+        Err(Report::invalid(format!("{typed} {why}"), hint))
+    }
+
+    pub(crate) async fn show<const N: usize>(&self, keys: [&str; N]) -> Result<[String; N], Report> {
+        let text = systemctl("show").with(["--property", &keys.join(","), "--", &self.0]).read().await?;
+        let found: BTreeMap<_, _> = text.lines().filter_map(|line| line.split_once('=')).collect();
+        Ok(keys.map(|key| found.get(key).copied().unwrap_or_default().into()))
+    }
+
+    /// Returns a warning if other units cannot work while this one is stopped.
+    pub(crate) async fn warning(&self) -> Result<Option<String>, Report> {
+        let others = self.show(["RequiredBy", "BoundBy", "TriggeredBy"]).await?.join(" ");
+        Ok((!others.trim().is_empty()).then(|| {
+            format!(
+                "these units need {0}, and will stop or fail without it: {1}; start each with it: `systemctl add-wants {0} UNIT`",
+                self.0,
+                others.trim()
+            )
+        }))
+    }
+
+    /// Starts the unit, unless it would run outside the slice.
+    pub(crate) async fn start_in(&self, slice: &Slice) -> Result<(), Report> {
+        if self.show(["Slice"]).await? != [slice.unit()] {
+            let hint = "run `cairn service add` with this name, --state and --unit";
+            return Err(Report::invalid(format!("{} is not in {}", self.0, slice.unit()), hint));
+        }
+        // Refused starts count towards the unit's start limit. The call fails for a unit that systemd has not loaded.
+        let _ = self.call("reset-failed").run().await;
+        // A process that already runs would use the files from before the load.
+        self.call("restart").slow().run().await
+    }
+
+    /// Stops the unit, if it exists.
+    pub(crate) async fn stop(&self) -> Result<(), Report> {
+        if self.exit_code().await?.is_none() { self.call("stop").slow().run().await } else { Ok(()) }
+    }
+
+    /// Returns `None` while the unit runs or restarts, as it does in an upgrade of its package.
+    pub(crate) async fn exit_code(&self) -> Result<Option<u8>, Report> {
+        let [state, job] = self.show(["ActiveState", "Job"]).await?;
+        Ok(match state.as_str() {
+            "inactive" if job.is_empty() => Some(0),
+            "failed" if job.is_empty() => Some(1),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn call(&self, verb: &str) -> Tool {
+        systemctl(verb).with(["--", &self.0])
+    }
+}
