@@ -3,7 +3,9 @@
 mod apps;
 mod attributes;
 mod bad_agents;
+mod cgroups;
 mod failover;
+mod freezes;
 mod hooks;
 mod mount;
 mod moves;
@@ -16,3 +18,4 @@ mod state_origin;
 mod state_paths;
 mod stops;
 mod unsaved;
+mod witness;
