@@ -95,7 +95,7 @@ part_plants() { sim/plants/run "$@"; }
 
 part fuzz '[DURATION [TARGET…]] the parsers of untrusted input, for 15m in all' \
     'tests/fuzz tests/parsers tests/corpus store/ client/protocol client/files client/cut client/kubernetes/src/authority
-     node/src/config node/src/raft'
+     client/service/src/run_command node/src/config node/src/raft'
 part_fuzz() {
     local span
     span=$(seconds "${1:-15m}")
@@ -167,6 +167,13 @@ part databases 'SQLite and PostgreSQL under the installed unit' "$capture $packa
 part_databases() {
     build cairn cairnd
     tests/databases.sh "$programs"
+}
+
+part services 'programs, units and containers as services, on machines that fail' \
+    "$host $packaged client/agent client/service tests/services"
+part_services() {
+    build cairn cairnd
+    tests/services/run "$programs"
 }
 
 part kubernetes 'the manifests, and two cases in a real cluster' \

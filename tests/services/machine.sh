@@ -1,0 +1,181 @@
+# The functions of tests/services/run that run on the machines.
+# shellcheck shell=bash
+
+install_programs() {
+    apt-get install -y --no-install-recommends systemd systemd-sysv dbus procps iproute2 iptables fuse3 python3 busybox-static \
+        docker.io docker-compose podman netavark redis-server postgresql ./*.deb
+    printf '%s\n' 'bind * ::*' 'requirepass secret' 'appendonly yes' 'appendfsync always' >> /etc/redis/redis.conf
+    echo "listen_addresses = '*'" | tee -a /etc/postgresql/*/main/postgresql.conf
+    echo 'host all all samenet trust' | tee -a /etc/postgresql/*/main/pg_hba.conf
+
+    # These machines are containers themselves.
+    echo 'c /dev/fuse 0666 - - - 10:229' > /etc/tmpfiles.d/fuse.conf
+    printf '%s\n' '[containers]' 'pids_limit = 0' 'default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]' \
+        '[engine]' 'runtime = "runc"' > /etc/containers/containers.conf
+
+    # The image's user is not root, and owns its volume.
+    install -d -o 1234 image/data
+    # shellcheck disable=SC2046
+    cp -L --parents /usr/bin/redis-server /bin/busybox $(ldd /usr/bin/redis-server | grep -o '/[^ ]*') image
+    printf '%s\n' 'dir /data' 'requirepass secret' 'appendonly yes' 'appendfsync always' > image/redis.conf
+    install -D -m 644 /dev/stdin shop/docker-compose.yml <<'END'
+services:
+  db:
+    image: localhost/redis
+    restart: unless-stopped
+    ports: ["6383:6379"]
+    volumes: [{ type: volume, source: data, target: /data }]
+  web:
+    image: localhost/redis
+    restart: unless-stopped
+    depends_on: [db]
+    command: busybox httpd -f -p 8080 -h /data
+    stop_signal: SIGKILL
+    volumes: ["data:/data:ro"]
+volumes:
+  data:
+END
+}
+
+build_images() {
+    for engine in docker podman; do
+        tar -C image -c . | $engine import -c 'USER 1234' -c 'VOLUME /data' -c 'CMD ["redis-server", "/redis.conf"]' - localhost/redis
+    done
+}
+
+start_node() {
+    cairn-setup "$@"
+}
+
+redis() {
+    REDISCLI_AUTH=secret redis-cli -e -p "$@"
+}
+
+write_data_without_cairn() {
+    docker run -d --name db --restart always -p 6381:6379 -v data:/data localhost/redis
+    (cd shop && docker-compose up -d)
+    for port in 6379 6381 6383; do eventually redis $port set counter 1000; done
+    runuser -u postgres -- psql -c 'create table counter as select 1000 as n'
+}
+
+# `add APPLICATION [FLAG…]` is all that a user types on each machine.
+add() {
+    case $1 in
+        cache) bash -e readme.sh ;;
+        redis) cairn service add "$@" --address fd78::51/64 --state /var/lib/redis --unit redis-server ;;
+        postgres) cairn service add "$@" --address 10.78.0.52/24 --state /var/lib/postgresql/*/main --unit "postgresql@$(ls /etc/postgresql)-main" ;;
+        docker) cairn service add "$@" --address 10.78.0.53/24 -- docker run -d --name db --restart always -p 6381:6379 -v data:/data localhost/redis ;;
+        podman) cairn service add "$@" --address 10.78.0.54/24 -- podman run --rm --name db -p 6382:6379 -v data:/data localhost/redis ;;
+        shop) cairn service add "$@" --address 10.78.0.55/24 --compose shop ;;
+    esac
+}
+
+mistakes_are_refused_with_a_remedy() {
+    exits 2 add docker |& grep 'docker stop db && docker rm db'
+    exits 2 cairn service add x --state /var/lib/postgresql --unit postgresql |& grep 'name one of them: postgresql@'
+    exits 2 cairn service add x -- docker start -a db |& grep 'docker run'
+    exits 2 cairn service add x --state /srv/x/ -- docker run -v /srv/y:/data localhost/redis |& grep 'mounts /srv/x'
+    exits 2 cairn service add x --state /srv/x/ --address 10.78.0.1/24 -- true |& grep 'own address'
+    exits 2 cairn service add x --state /srv/x/ --address 10.78.0.9/24 --lease 4s -- true |& grep 'raise --lease'
+    exits 2 cairn service add x --state /var/lib/redis --user nobody -- true |& grep 'chown -R nobody'
+    exits 2 cairn service add x --state /srv/x/ -- true $'\xff' |& grep UTF-8
+    mv /dev/fuse /dev/hidden
+    exits 1 add redis --sync |& grep modprobe
+    mv /dev/hidden /dev/fuse
+    add redis --dry-run | grep AssertPathExists
+    exits 1 grep -rl 'Written by Cairn' /etc/systemd/system
+    systemctl is-active redis-server
+    docker stop db && docker rm db
+}
+
+arguments_arrive_unchanged_and_a_removal_keeps_the_data() {
+    # shellcheck disable=SC2016
+    local words=('a  b' '"' "'" "\\" '%n' '$HOME' '${HOME}' $'one\ntwo' ';' '' 'ü') state='/srv/a %n $b' first
+    # shellcheck disable=SC2016
+    local script='printf "%s|" "$@" > "$CAIRN_STATE/words"; grep ^Cap[PEA] /proc/self/status > "$CAIRN_STATE/rights"; exec sleep 1d'
+    local command=(cairn service add my/odd-one --state "$state/" --user nobody --address 10.78.0.60 -- sh -c "$script" sh)
+    "${command[@]}" old
+    "${command[@]}" "${words[@]}"
+    first=$(pgrep -u nobody -x sleep)
+    "${command[@]}" "${words[@]}" | grep ^kept
+    [ "$(pgrep -u nobody -x sleep)" = "$first" ]
+    cairn service rm my/odd-one
+    exits 3 cairn service rm my/odd-one
+    cairn rm my/odd-one --yes
+    printf '%s|' "${words[@]}" | cmp - "$state/words"
+    [ "$(grep -c '0\{16\}$' "$state/rights")" = 3 ]
+    ip address | exits 1 grep 10.78.0.60
+}
+
+failed_start_and_unsaved_volume_are_reported() {
+    local run=(docker run --user 0 --stop-signal KILL -v /srv/leaky:/state localhost/redis busybox sh -c)
+    exits 1 cairn service add leaky --state /srv/leaky/ --restarts 0 -- "${run[@]}" 'echo no licence; exit 3' |& grep ': no licence'
+    cairn service add leaky --state /srv/leaky/ -- "${run[@]}" 'echo > /data/row; exec busybox sleep 1d'
+    eventually sh -c 'cairn apps | grep "leaky writes to /data"'
+    cairn service rm leaky
+    cairn rm leaky --yes
+}
+
+standby_cannot_start_a_second_copy() {
+    exits 1 systemctl start redis-server
+    exits 1 docker start db
+    podman start db && return 1
+    (cd shop && exits 1 docker-compose up -d)
+    exits 1 pgrep -x 'redis-server|postgres'
+}
+
+# An upgrade of its package does this.
+restart_of_the_unit_is_no_crash() {
+    local supervisor
+    supervisor=$(pgrep -f '^/proc/self/exe supervise /var/lib/redis')
+    systemctl restart redis-server
+    eventually redis 6379 set restarted yes
+    kill -0 "$supervisor"
+}
+
+killed_agents_are_fenced_while_docker_hangs() {
+    systemctl kill --kill-who main --signal STOP docker containerd
+    # The agents must stay away until the others have taken over.
+    install -D -m 644 /dev/stdin /run/systemd/system/cairn-run@.service.d/late.conf <<< $'[Service]\nRestart=no'
+    systemctl daemon-reload
+    systemctl kill --kill-who main --signal KILL 'cairn-run@*'
+    eventually exits 1 pgrep --runstates R,S,D,T -x 'redis-server|postgres'
+    eventually sh -c '! ip address | grep deprecated'
+    # Both came before any takeover.
+    [ "$(cairn -o jsonl ls --owner h1 | wc -l)" = 0 ]
+    systemctl kill --kill-who main --signal CONT docker containerd
+}
+
+restart_agents() {
+    rm /run/systemd/system/cairn-run@.service.d/late.conf
+    systemctl daemon-reload
+    systemctl start --all 'cairn-run@*'
+}
+
+# `partition -A` cuts this machine off from the other nodes, and `partition -D` ends that. The client still reaches it.
+partition() {
+    for chain in 'INPUT -i' 'OUTPUT -o'; do
+        # shellcheck disable=SC2086
+        iptables "$1" $chain eth0 -p tcp -m multiport --ports 7420,7421 -j DROP
+    done
+}
+
+# The client cannot show this, because a copy without a quorum would wait in its first fsync.
+nothing_can_run() {
+    local servers
+    ip address | exits 1 grep deprecated
+    servers=$(pgrep -x 'redis-server|postgres')
+    for pid in $servers; do
+        # A thread in fsync has SIGSTOP pending, which is bit 18.
+        grep -E '^(State:.T|SigPnd:.*[4-7c-f]....$)' "/proc/$pid/status" ||
+            grep 1 "/sys/fs/cgroup$(sed -n 's/^0:://p' "/proc/$pid/cgroup" | sed 's/\.slice.*scope.*/.slice/')/cgroup.freeze"
+    done
+}
+
+# `saves_by_pauses APPLICATION PORT` runs on the only machine that still has the application.
+saves_by_pauses() {
+    add "$1" --capture pause --every 1s
+    eventually redis "$2" set marker "paused-$1"
+    eventually sh -c "cairn load $1 --out loaded --force && grep -r paused-$1 loaded"
+    cairn -o jsonl apps "$1" | grep '"pause_ms":[1-9]'
+}
