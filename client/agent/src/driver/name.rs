@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use super::agent::Agent;
 use super::renewal::Keeper;
 use crate::host::{Clock, Host};
-use crate::machine::{Event, Found, Held, Here, Mark, Print, Seen, Topic};
+use crate::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
 
 /// Time-out for releasing the name.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
@@ -59,7 +59,11 @@ impl<'a, H: Host> Follower<'a, H> {
             is_synced: is_synced_in(standby.labels(), known.epoch),
             ..seen(self.agent, known, standby.pins().clone())
         });
-        let here = if path { classify(self.agent, standby.known(), seen.as_ref()).await.0 } else { Here::Nothing };
+        let here = if path {
+            classify(self.agent, standby.known(), seen.as_ref(), standby.labels()).await.0
+        } else {
+            Here::Nothing
+        };
         let may_take_over = path && !self.agent.config.settings.managed;
         if let Some(expired @ Seen { owner: Some(_), ours: false, lease: None, .. }) = &mut seen
             && may_take_over
@@ -124,7 +128,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
     };
     let mut applied = known.applied;
     if known.head.is_some() {
-        let (here, print) = classify(agent, Some(&known), Some(&seen)).await;
+        let (here, print) = classify(agent, Some(&known), Some(&seen), standby.labels()).await;
         // A new version of a file may differ only in its attributes, which the digest does not cover.
         let is_older_file = known.kind == Kind::File && applied.is_some() && applied != known.head;
         let here = if here == Here::Newest && is_older_file { Here::Copy } else { here };
@@ -190,6 +194,7 @@ async fn classify<H: Host>(
     agent: &Agent<'_, H>,
     known: Option<&Standing>,
     seen: Option<&Seen>,
+    labels: &Labels,
 ) -> (Here, Option<Print>) {
     let host = agent.host;
     let print = if host.is_blank() { None } else { host.print().await };
@@ -198,7 +203,13 @@ async fn classify<H: Host>(
     let has_copy = mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
     // Hashing a large state is slow, so do it only if the state could match a version.
     let size = known.and_then(|known| known.size);
-    let can_be = has_copy || host.size().is_none_or(|here| Some(here) == size);
+    // Another node's cut of a directory is an image, and the files of a killed command are hashed as a tar stream.
+    let is_overtaken = Origin::of(labels).cut_after().is_some()
+        && mark
+            .as_ref()
+            .zip(seen)
+            .is_some_and(|(mark, seen)| mark.held == Held::Running && mark.epoch < seen.epoch && !seen.ours);
+    let can_be = has_copy || host.size().map_or(!is_overtaken, |here| Some(here) == size);
     let digest = if newest.is_some() && can_be && !host.has_log() { agent.digest(print).await } else { None };
     let here = Mark::judge(mark.as_ref(), Found::State { digest, print, is_bare: host.is_bare() }, seen, newest);
     if matches!(here, Here::Ours { .. }) && newest.is_some() && host.is_volatile() {
