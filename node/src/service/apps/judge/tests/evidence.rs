@@ -204,7 +204,7 @@ fn standby_gets_a_warning_if_the_quorum_depends_on_one_machine() {
 #[test]
 fn unfenced_containers_fail_health_only_beside_a_standby() {
     let mut scene = Scene::new();
-    scene.state.level = cairn_store::level::Level::NEWEST;
+    scene.state.level = Level::NEWEST;
     scene.agents.get_mut(&1).unwrap().setup.is_unfenced = true;
     scene.check_warnings(0, &[Unfenced], 1);
     scene.agents.remove(&2);
