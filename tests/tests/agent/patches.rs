@@ -207,3 +207,19 @@ fn restarted_owner_continues_its_image() {
     assert_eq!(app.newest("n3").1, contents(&app.home("n1").join("state")));
     assert!(app.received("n3") - received < BLOCK, "{received}, then {}", app.received("n3"));
 }
+
+#[test]
+fn standby_receives_a_version_whose_bytes_its_path_already_has() {
+    let cluster = prepared::start(2, 0, &[]);
+    let [source, state] = ["source", "state"].map(|name| cluster.scratch().join(name));
+    fs::create_dir(&source).and_then(|()| fs::write(source.join("data"), "same")).unwrap();
+    let save = || cluster.cairn("n1", ["save", "app", source.to_str().unwrap(), "--replicas", "0"]).expect(0);
+    save();
+    cluster.cairn("n1", ["claim", "app", "--lease", "1h"]).expect(0);
+    let mut standby = Agent::start(cluster.command("n2", words("app", &state, &["--standby"], "true")));
+    standby.until("applied");
+    let loads = || store::metric(&cluster, "n2", "cairn_load_duration_seconds_count");
+    let before = loads();
+    save();
+    until("the standby's node has the new version", || (loads() > before).then_some(()));
+}

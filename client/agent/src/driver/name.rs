@@ -144,7 +144,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
             // A patch would keep a change that leaves the state a copy, such as a new owner or hard link.
             agent.check_delivered(print).await;
             make_way(agent, here, &known)?;
-        } else if known.received.is_some() {
+        } else if known.is_fresh() {
             return Ok(Event::Received { version: known.head, digest: known.digest, print: print.map(proven) });
         }
     }
@@ -153,8 +153,10 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
         return Ok(Event::Received { version: None, digest: None, print: None });
     };
     let print = agent.host.print().await;
+    // A load that has left the path alone may have brought a newer version to the node.
+    let digest = if now.applied == now.head { now.digest } else { known.digest };
     if let Some(version) = now.applied {
-        agent.set_digest(print, now.digest);
+        agent.set_digest(print, digest);
         if now.applied != applied {
             agent.delivered.set(print.map(|print| print.content));
             let message = format!("version {version} is at {}", agent.config.settings.state.display());
@@ -163,7 +165,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
     }
     Ok(Event::Received {
         version: now.applied,
-        digest: now.digest.filter(|_| now.applied.is_some()),
+        digest: digest.filter(|_| now.applied.is_some()),
         print: print.map(proven),
     })
 }
