@@ -88,6 +88,9 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     }
     unit.call("enable").run().await?;
     let app = wait::until_ready(name, &unit, &home.node, &client, globals.timeout).await?;
+    if app.node.as_ref() == Some(&home.node) && checks::is_blank(&plan.run.state) {
+        output.warn(&format!("{} is still empty; check that the application writes there", plan.run.state.display()));
+    }
     app.warnings.iter().for_each(|warning| output.warn(&warning.message));
     output.print(&Added { node: Some(home.node), owner: app.node, ..added })
 }

@@ -100,6 +100,11 @@ impl MountedState {
         self.bypasses.recent()
     }
 
+    /// Returns the number of changes and fsyncs so far.
+    pub(crate) fn operations(&self) -> u64 {
+        self.tracker.change_count() + self.fsyncs.as_ref().map_or(0, |fsyncs| fsyncs.ticket())
+    }
+
     /// Returns the numbers of the command's operations. `None` without `--sync`.
     pub(crate) fn totals(&self) -> Option<Totals> {
         let fsyncs = self.fsyncs.as_ref()?.ticket();

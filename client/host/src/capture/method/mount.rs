@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,11 +23,13 @@ use crate::sync_habit::Totals;
 pub(super) struct ByMount {
     context: Arc<Context>,
     state: Arc<MountedState>,
+    /// The count of operations at which the directory was still empty, if it was at the start of this run.
+    blank_at: AtomicU64,
 }
 
 impl ByMount {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { state: Arc::new(MountedState::new(&context.reader)), context }
+        Self { state: Arc::new(MountedState::new(&context.reader)), context, blank_at: u64::MAX.into() }
     }
 
     fn covers_path(&self) -> bool {
@@ -37,11 +40,15 @@ impl ByMount {
 #[async_trait(?Send)]
 impl CaptureMethod for ByMount {
     async fn attach(&self) -> Result<(), Fault> {
-        let loaded = self.context.output.take_version().await.filter(|loaded| loaded.index.is_some());
+        let loaded = self.context.output.take_version().await;
+        let is_blank = loaded.is_none() && self.context.reader.setup.state.is_blank();
+        let loaded = loaded.filter(|loaded| loaded.index.is_some());
         if loaded.is_none() {
             self.context.inherit_layout().await;
         }
-        self.state.mount(&self.context.client.with_timeout(REQUEST_MAX), loaded).await
+        self.state.mount(&self.context.client.with_timeout(REQUEST_MAX), loaded).await?;
+        self.blank_at.store(if is_blank { self.state.operations() } else { u64::MAX }, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn detach(&self) -> bool {
@@ -64,7 +71,11 @@ impl CaptureMethod for ByMount {
     }
 
     async fn look(&self, is_for_save: bool) -> Option<Look> {
-        if self.covers_path() { Some(self.state.look().await) } else { self.context.look_at_path(is_for_save).await }
+        if !self.covers_path() {
+            return self.context.look_at_path(is_for_save).await;
+        }
+        // An empty version would hide that the command writes elsewhere.
+        Some(self.state.look().await).filter(|_| self.state.operations() != self.blank_at.load(Ordering::Relaxed))
     }
 
     async fn cut(&self, pause: bool) -> (Cut, Duration) {
