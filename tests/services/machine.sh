@@ -116,6 +116,15 @@ failed_start_and_unsaved_volume_are_reported() {
     cairn rm leaky --yes
 }
 
+script_that_runs_a_container_beside_the_state_is_reported() {
+    install /dev/stdin start <<< $'#!/bin/sh\ndocker run --rm localhost/redis'
+    cairn service add script --state /srv/script/ --sync --every 1s -- ./start |& grep 'is still empty'
+    eventually journalctl --unit cairn-run@script --grep 'add --container'
+    cairn apps | grep 'script has no version'
+    cairn service rm script
+    cairn rm script --yes
+}
+
 standby_cannot_start_a_second_copy() {
     exits 1 systemctl start redis-server
     exits 1 docker start db

@@ -95,9 +95,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             ..args.program.into_program(&args.name, state.path())
         };
         if program.setup().is_unfenced {
-            tracing::warn!(
-                "the agent can neither pause nor stop this command's containers: add --container or --compose"
-            );
+            tracing::warn!("{}", program::UNFENCED);
         }
         if !program.slice.as_ref().is_some_and(Slice::is_managed) {
             descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;

@@ -131,8 +131,14 @@ pub async fn run_agent(
         times_avoided: AtomicU64::default(),
     });
     let method = method::choose(Arc::clone(&context));
-    let status =
-        StatusReporter::new(home.spool.dir(), context.hangs.clone(), &config, &workload, Arc::downgrade(&method));
+    let status = StatusReporter::new(
+        home.spool.dir(),
+        context.hangs.clone(),
+        &config,
+        &workload,
+        context.reader.pauser(),
+        Arc::downgrade(&method),
+    );
     status.add_moved_aside(replaced::copies(state.path()));
     let host = LinuxHost {
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),

@@ -20,8 +20,9 @@ use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::values::path;
 use cairn_store::name::Name;
-use cairn_store::proc::OWN_PROGRAM;
+use cairn_store::proc::{OWN_PROGRAM, Process};
 use nix::unistd::{Uid, User};
+use rustix::process::Pid;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The variable in which a service's unit has the checksum of its arguments.
@@ -30,6 +31,12 @@ pub const CHECKSUM_VARIABLE: &str = "CAIRN_SERVICE_CHECKSUM";
 const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval at which the address of a killed agent is checked until it expires.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const ENGINES: [&str; 5] = ["docker", "podman", "nerdctl", "docker-compose", "podman-compose"];
+/// Programs that only start others.
+const WRAPPERS: [&str; 12] =
+    ["sudo", "doas", "su", "runuser", "env", "nice", "ionice", "nohup", "timeout", "sh", "bash", "dash"];
+pub(super) const UNFENCED: &str =
+    "the agent can neither pause nor stop this command's containers: add --container or --compose";
 
 /// The application of `cairn run`.
 #[derive(Debug, clap::Args)]
@@ -135,13 +142,30 @@ impl ProgramArgs {
 
 /// Returns whether a command line appears to start containers, also through a wrapper such as `sudo` or `sh -c`.
 pub fn starts_containers(command: &[OsString]) -> bool {
-    const ENGINES: [&str; 5] = ["docker", "podman", "nerdctl", "docker-compose", "podman-compose"];
-    const WRAPPERS: [&str; 12] =
-        ["sudo", "doas", "su", "runuser", "env", "nice", "ionice", "nohup", "timeout", "sh", "bash", "dash"];
     let is_any = |word: &str, names: &[&str]| names.iter().any(|name| Path::new(word).ends_with(name));
     let words = command.iter().filter_map(|word| word.to_str()).flat_map(str::split_whitespace);
     words.clone().next().is_some_and(|first| is_any(first, &ENGINES) || is_any(first, &WRAPPERS))
         && words.skip_while(|word| !is_any(word, &ENGINES)).any(|word| ["run", "start", "up"].contains(&word))
+}
+
+/// Returns whether these processes are only a script that waits for containers. An application that runs containers
+/// for its own work, such as a build server, is more than that.
+pub(super) fn is_container_script(processes: &[Pid]) -> bool {
+    let processes = processes.iter().map(|pid| Process::of(pid.as_raw_nonzero()));
+    let mut starts_any = false;
+    for process in processes.filter(|process| !is_wrapper(process)) {
+        let Some(engine) = process.name().filter(|name| ENGINES.contains(&name.as_str())) else { return false };
+        starts_any |= starts_containers(&[
+            engine.into(),
+            process.read("cmdline").unwrap_or_default().replace('\0', " ").into(),
+        ]);
+    }
+    starts_any
+}
+
+/// A script's process has the script's name, so this checks its program.
+fn is_wrapper(process: &Process) -> bool {
+    process.path("exe").read_link().is_ok_and(|program| WRAPPERS.iter().any(|name| program.ends_with(name)))
 }
 
 /// Ends what a killed agent has left running, before the state is touched. The caller must hold the state's lock.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_client_agent::driver::AgentConfig;
 use cairn_client_agent::machine::{Machine, Observed, Status};
+use cairn_client_guard::pauser::CurrentPauser;
 use cairn_client_protocol::lease::Moment;
 use cairn_client_protocol::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, Setup, StatusFile};
 use cairn_client_views as views;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::capture::method::CaptureMethod;
 use super::hang::HangWatch;
+use super::program::{UNFENCED, is_container_script};
 use super::sync_habit::SyncHabit;
 use super::workload::Workload;
 
@@ -43,6 +45,8 @@ struct StatusWriter {
     method: Weak<dyn CaptureMethod>,
     sync_habit: SyncHabit,
     setup: Setup,
+    /// The processes of a command that may yet turn out to start containers.
+    suspect: Option<CurrentPauser>,
     unsaved_volume_file: Option<PathBuf>,
 }
 
@@ -68,6 +72,7 @@ impl StatusReporter {
         hangs: HangWatch,
         config: &AgentConfig,
         workload: &impl Workload,
+        pauser: CurrentPauser,
         method: Weak<dyn CaptureMethod>,
     ) -> Self {
         let mut writer = StatusWriter {
@@ -83,6 +88,7 @@ impl StatusReporter {
                 allows_single_copy: config.settings.allows_single_copy,
                 ..workload.setup()
             },
+            suspect: workload.has_only_descendants().then_some(pauser),
             unsaved_volume_file: workload.unsaved_volume_file(),
         };
         writer.write_or_warn(Facts::default());
@@ -124,6 +130,9 @@ async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Rec
             if is_heartbeat && let Some(totals) = writer.method.upgrade().and_then(|method| method.totals()) {
                 writer.sync_habit.sample(totals);
             }
+            if is_heartbeat {
+                writer.check_fenced();
+            }
             writer.write_or_warn(facts);
         };
         hangs.write(write).await;
@@ -135,6 +144,15 @@ async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Rec
 }
 
 impl StatusWriter {
+    /// Finds the containers that the command line does not show.
+    fn check_fenced(&mut self) {
+        let pauser = self.suspect.as_ref().and_then(CurrentPauser::get).filter(|_| !self.setup.is_unfenced);
+        if pauser.is_some_and(|pauser| is_container_script(&pauser.processes())) {
+            self.setup.is_unfenced = true;
+            tracing::warn!("{UNFENCED}");
+        }
+    }
+
     fn write_or_warn(&mut self, facts: Facts) {
         let written = self.write(&self.status(facts));
         if let (Err(error), false) = (&written, self.has_warned) {

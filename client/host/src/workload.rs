@@ -52,6 +52,11 @@ pub trait Workload {
         Setup::default()
     }
 
+    /// Returns whether the guard controls only the command's descendants.
+    fn has_only_descendants(&self) -> bool {
+        false
+    }
+
     /// Returns the file that names a volume outside the state, once the processes have written to it.
     fn unsaved_volume_file(&self) -> Option<PathBuf> {
         None
@@ -98,6 +103,10 @@ impl Workload for Program {
             checksum: std::env::var(CHECKSUM_VARIABLE).ok().and_then(|text| text.parse().ok()),
             ..Setup::default()
         }
+    }
+
+    fn has_only_descendants(&self) -> bool {
+        self.slice.is_none()
     }
 
     fn unsaved_volume_file(&self) -> Option<PathBuf> {
