@@ -7,6 +7,9 @@ use cairn_store::level::Level;
 use super::Case;
 use crate::core::applications::Gaps;
 
+/// Maximum number of machines that one warning names.
+const PLACES_MAX: usize = 4;
+
 /// Returns the warnings, the most urgent first.
 pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
     let all = [
@@ -55,11 +58,11 @@ fn no_version(case: &Case<'_>, app: &App, gaps: Gaps) -> Option<Warning> {
 
 fn moved_aside(case: &Case<'_>) -> Option<Warning> {
     let path_on = |node| case.judge.report_of(node)?.moved_aside.get(case.name);
-    let (node, path) = case.judge.executors().find_map(|node| Some((node, path_on(node)?)))?;
+    let place = |node| Some(format!("{} on {}", path_on(node)?, case.judge.state.name_of(node)?));
+    let places = case.judge.executors().filter_map(place).take(PLACES_MAX).reduce(|all, one| all + " and " + &one)?;
     let message = format!(
-        "files of {} that may have unsaved changes were moved aside to {path} on {}; inspect them, then remove them",
-        case.name,
-        case.judge.state.name_of(node)?
+        "files of {} that may have unsaved changes were moved aside to {places}; inspect them, then remove them",
+        case.name
     );
     Some(Warning { kind: WarningKind::MovedAside, message, fails_health: false })
 }

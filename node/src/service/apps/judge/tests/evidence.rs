@@ -158,6 +158,7 @@ fn of_the_agents_findings_only_a_bypass_at_the_owner_fails_health() {
     scene.check_warnings(0, &[MovedAside], 0);
     *scene.evidence(1) = all;
     scene.check_warnings(0, &[Bypass, UnsavedVolume, MovedAside, RarelySyncs], 1);
+    assert!(format!("{:?}", scene.after(0).active).contains("/a on n1 and /a on n2"));
     assert_eq!(reasons(&scene.after(0), false), ["applications with the warning bypass: 1 in all"]);
 }
 
