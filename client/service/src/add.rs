@@ -87,7 +87,7 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         install(&plan, &unit, is_first, output).await?;
     }
     unit.call("enable").run().await?;
-    let app = wait::until_ready(name, &unit, &home.node, &client, globals.timeout).await?;
+    let app = wait::until_ready(name, &unit, &home.node, &client, globals.timeout, output).await?;
     if app.node.as_ref() == Some(&home.node) && checks::is_blank(&plan.run.state) {
         output.warn(&format!("{} is still empty; check that the application writes there", plan.run.state.display()));
     }

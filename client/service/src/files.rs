@@ -25,6 +25,9 @@ const MARKER: &str = "# Written by Cairn";
 /// The keys under which an agent's unit names the other files. systemd ignores them.
 pub(crate) const SLICE_KEY: &str = "X-Slice=";
 pub(crate) const GATE_FILE_KEY: &str = "X-GateFile=";
+/// The hint for a gate or a container of another service.
+pub(crate) const OTHER_SERVICE: &str =
+    "compare the name and --state with `cairn apps`; delete it only after `cairn service rm` of that service";
 /// Time that systemd allows for the last save, after the grace period.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(300);
 
@@ -70,9 +73,11 @@ impl Generated {
         if !self.path.exists() || fs::read(&self.path).is_ok_and(|bytes| bytes.starts_with(head)) {
             return Ok(());
         }
-        let whose = if is_generated(&self.path) { "belongs to another name or state" } else { "is not Cairn's" };
-        let error = Error::new(Code::Conflict, format!("{} exists, and {whose}", self.path.display()));
-        Err(error.hint("stop what uses that file, and move it away").into())
+        let (whose, hint) = match is_generated(&self.path) {
+            true => ("fences a service with another name or state", OTHER_SERVICE),
+            false => ("is not Cairn's", "stop what uses that file, and move it away"),
+        };
+        Err(Error::new(Code::Conflict, format!("{} exists, and {whose}", self.path.display())).hint(hint).into())
     }
 
     /// Writes the file durably: after a power failure, an empty gate would let a second copy start.

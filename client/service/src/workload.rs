@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use cairn_client_terminal::report::Report;
 
 use crate::compose::Project;
-use crate::engine::{Container, Engine};
-use crate::files::Generated;
+use crate::engine::{Container, Engine, GATE_TARGET};
+use crate::files::{Generated, OTHER_SERVICE};
 use crate::mounts::overlaps_state;
 use crate::run_command::RunCommand;
 use crate::unit::Unit;
@@ -127,6 +127,9 @@ impl Workload {
             return Ok(());
         };
         let (engine, name) = (engine.0.program.display(), rival.name());
+        if rival.mounts.iter().any(|mount| mount.destination == Path::new(GATE_TARGET)) {
+            return Err(Report::invalid(format!("the container {name} belongs to another service"), OTHER_SERVICE));
+        }
         Err(Report::invalid(
             format!("the container {name} has the same name or data, and Cairn cannot fence an existing container"),
             format!("run `{engine} stop {name} && {engine} rm {name}`, which keeps its volumes"),

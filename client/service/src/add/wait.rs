@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_client_protocol::api::Error;
 use cairn_client_protocol::api::apps::{App, AppState, WarningKind};
 use cairn_client_requests::connection::Client;
+use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -18,7 +19,7 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which the agent must be ready. A node's report may still be about the agent that this one replaces.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
-/// Number of lines of a failed agent's log in the error.
+/// Number of lines of a failed agent's log that are repeated.
 const LOG_LINES: &str = "12";
 
 pub(super) async fn until_ready(
@@ -27,6 +28,7 @@ pub(super) async fn until_ready(
     node: &NodeName,
     client: &Client,
     limit: Option<Duration>,
+    output: &Output,
 ) -> Result<App, Report> {
     let limit = limit.unwrap_or(WAIT_MAX);
     let hint = format!("see `journalctl -u '{}'`; the agent keeps trying until `cairn service rm {name}`", unit.0);
@@ -37,7 +39,8 @@ pub(super) async fn until_ready(
         if state == "failed" || state.starts_with("auto-restart") {
             let log =
                 Tool::new("journalctl").with(["--output=cat", "--lines", LOG_LINES, "--unit", &unit.0]).read().await;
-            let message = format!("{name} has failed to start:\n{}", log.unwrap_or(status));
+            output.note(log.unwrap_or_default());
+            let message = format!("{name} has failed to start");
             return Err(Report { hint: Some(hint), ..Report::internal(message) });
         }
         let app = client.apps(name.as_str()).await?.apps.into_iter().find(|app| app.name == *name);
