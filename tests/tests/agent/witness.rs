@@ -13,7 +13,9 @@ fn cluster() -> Cluster {
     cluster.set_env(vec![("CAIRN_NODE_ROLE".into(), "witness".into())]);
     cluster.revive("s1");
     cluster.set_env(Vec::new());
-    until("s1 is a witness", || cluster.cairn("n1", ["node", "ls"]).text().contains("witness").then_some(()));
+    until("s1 is a witness", || {
+        cluster.cairn("n1", ["node", "ls"]).text().contains(r#""witness": true"#).then_some(())
+    });
     cluster
 }
 
@@ -22,7 +24,7 @@ fn default_save_is_complete_with_one_replica_and_fails_without_it() {
     let cluster = cluster();
     let file = cluster.scratch().join("empty");
     fs::write(&file, "").unwrap();
-    let save = || cluster.cairn("n1", ["-o", "json", "--timeout", "10s", "save", "a", file.to_str().unwrap()]);
+    let save = || cluster.cairn("n1", ["--timeout", "10s", "save", "a", file.to_str().unwrap()]);
     assert_eq!(save().expect(0).json()["under_replicated"], false);
     until("the cluster is healthy", || (cluster.cairn("n1", ["cluster", "health"]).code == 0).then_some(()));
     assert!(cluster.holders("n1", "a").iter().all(|(node, _)| node != "s1"));
