@@ -213,13 +213,13 @@ fn standby_receives_a_version_whose_bytes_its_path_already_has() {
     let cluster = prepared::start(2, 0, &[]);
     let [source, state] = ["source", "state"].map(|name| cluster.scratch().join(name));
     fs::create_dir(&source).and_then(|()| fs::write(source.join("data"), "same")).unwrap();
-    let save = || cluster.cairn("n1", ["save", "app", source.to_str().unwrap(), "--replicas", "0"]).expect(0);
-    save();
+    let save = ["save", "app", source.to_str().unwrap(), "--replicas", "0"];
+    cluster.cairn("n1", save).expect(0);
     cluster.cairn("n1", ["claim", "app", "--lease", "1h"]).expect(0);
     let mut standby = Agent::start(cluster.command("n2", words("app", &state, &["--standby"], "true")));
     standby.until("applied");
     let loads = || store::metric(&cluster, "n2", "cairn_load_duration_seconds_count");
     let before = loads();
-    save();
+    cluster.cairn("n1", save.into_iter().chain(["--epoch", "2"])).expect(0);
     until("the standby's node has the new version", || (loads() > before).then_some(()));
 }
