@@ -23,7 +23,7 @@ use std::time::Duration;
 use cairn_client_protocol::fault::Cause;
 use cairn_client_protocol::input::{duration, size};
 use cairn_store::level::Level;
-use cairn_store::node::{NodeName, Profile, Role};
+use cairn_store::node::{NodeName, Profile, Role, WITNESS_ZONE};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -197,12 +197,14 @@ impl Config {
         }
         let dir = node_dir(file, values.text("node.dir")?)?;
         warnings.extend(file::path_warnings(&values, file, &dir)?);
+        let is_witness = values.text("node.role")? == "witness";
         let zone = match values.text("node.zone")? {
+            _ if is_witness => WITNESS_ZONE.to_owned(),
             "" => name.to_string(),
             zone => zone.to_owned(),
         };
         let capacity = match values.text("node.capacity")? {
-            _ if values.text("node.role")? == "witness" => Some(0),
+            _ if is_witness => Some(0),
             "" => None,
             _ => Some(values.parse("node.capacity", size::parse)?),
         };

@@ -31,6 +31,10 @@ impl fmt::Display for Role {
 /// Maximum length of a zone or an address, in bytes.
 pub const PROFILE_TEXT_BYTES_MAX: usize = 255;
 
+/// The zone that marks a storage node as a witness. Released programs can read neither another [`Role`] nor another field
+/// of a [`Profile`], and none of their configurations yields this zone.
+pub const WITNESS_ZONE: &str = "";
+
 /// The settings that a node reports when it joins, and again when it restarts with different ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
@@ -51,10 +55,9 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Returns whether the node only votes. Released clients cannot read another [`Role`], so a witness is a storage node
-    /// without capacity.
+    /// Returns whether the node only votes.
     pub fn is_witness(&self) -> bool {
-        self.role == Role::Storage && self.capacity == 0
+        self.role == Role::Storage && self.zone == WITNESS_ZONE
     }
 }
 

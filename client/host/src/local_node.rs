@@ -71,7 +71,8 @@ impl Home {
                 }
             };
             if hello.role == Role::Storage {
-                let message = format!("{} is a storage-only node and cannot run applications", hello.node);
+                let message =
+                    format!("{} is a storage-only node or a witness, and cannot run applications", hello.node);
                 return Err(Error::new(Code::Conflict, message).hint("see `cairn node ls`").into());
             }
             let others = endpoints.iter().filter(|other| *other != endpoint).cloned();

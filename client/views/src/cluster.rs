@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_client_protocol::api;
 use cairn_store::id::{ClusterId, NodeId};
 use cairn_store::name::Name;
-use cairn_store::node::{NodeName, Role};
+use cairn_store::node::{NodeName, Role, WITNESS_ZONE};
 use cairn_store::segment::Version;
 use serde::Serialize;
 
@@ -37,6 +37,10 @@ impl<'a> Node<'a> {
         if self.witness { "witness".into() } else { self.role.to_string() }
     }
 
+    fn zone_text(&self) -> String {
+        if self.witness { "-".into() } else { escaped(self.zone) }
+    }
+
     fn new(node: &'a api::NodeInfo, draining: Option<bool>) -> Self {
         Self {
             id: node.id,
@@ -53,7 +57,7 @@ impl<'a> Node<'a> {
             bytes: node.bytes,
             capacity: node.capacity,
             last_seen_ms: node.last_seen_ms,
-            witness: node.role == Role::Storage && node.capacity == 0,
+            witness: node.role == Role::Storage && node.zone == WITNESS_ZONE,
         }
     }
 
@@ -88,7 +92,7 @@ impl View for OneNode<'_> {
             ("name", node.name.to_string()),
             ("id", node.id.0.to_string()),
             ("role", node.role_text()),
-            ("zone", escaped(node.zone)),
+            ("zone", node.zone_text()),
             ("state", node.state()),
             ("voter", yes_or(node.voter)),
             ("leader", yes_or(node.leader)),
@@ -124,7 +128,7 @@ impl View for Nodes<'_> {
             [
                 n.name.to_string(),
                 n.role_text(),
-                escaped(n.zone),
+                n.zone_text(),
                 n.state(),
                 yes_or(n.voter),
                 yes_or(n.leader),

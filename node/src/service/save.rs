@@ -50,7 +50,7 @@ use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::state::REGISTRATION_TTL;
 use cairn_store::meta::{Command, Outcome, Scope, State};
 use cairn_store::node::Role;
-use cairn_store::plan::enough::attainable;
+use cairn_store::plan::enough::{attainable, default_replicas};
 use cairn_store::plan::place::{Unable, Wish, place, unable};
 use cairn_store::segment::{Ack, Epoch, Version};
 use tokio::sync::OwnedSemaphorePermit;
@@ -116,14 +116,13 @@ impl Service {
     }
 }
 
-/// Returns the replicas that a version should have. A cluster with a witness is meant to be small, so a default save there
-/// asks for no more than it can ever get.
+/// Returns the replicas that a version should have.
 fn replicas_in(state: &State, request: &SaveRequest, details: &SaveDetails) -> u8 {
-    let holders = state.members.values().filter(|member| !member.profile.is_witness()).count();
-    if !details.may_degrade || holders == state.members.len() {
-        return request.replicas;
+    let witnesses = state.members.values().filter(|member| member.profile.is_witness()).count();
+    match details.may_degrade {
+        true => default_replicas(request.replicas, state.members.len(), witnesses),
+        false => request.replicas,
     }
-    request.replicas.min(u8::try_from(holders.saturating_sub(1).max(1)).unwrap_or(u8::MAX))
 }
 
 /// The segment that a save writes to, and whether this save registered it.

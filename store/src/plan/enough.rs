@@ -46,9 +46,22 @@ pub fn attainable(ack: Ack, wanted: u8, members: usize) -> Ack {
     }
 }
 
+/// Returns the replicas of a default save in a cluster of `members`, including its `witnesses`. A cluster with a witness is
+/// meant to be small, so a save there asks for no more than it can ever get.
+pub fn default_replicas(wanted: u8, members: usize, witnesses: usize) -> u8 {
+    let other_holders = u8::try_from(members.saturating_sub(witnesses + 1)).unwrap_or(u8::MAX);
+    if witnesses == 0 { wanted } else { wanted.min(other_holders.max(1)) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_witness_lowers_the_default_replicas_and_never_to_zero() {
+        let clusters = [(2, 0), (2, 1), (3, 1), (5, 1)];
+        assert_eq!(clusters.map(|(members, witnesses)| default_replicas(2, members, witnesses)), [2, 1, 1, 2]);
+    }
 
     #[test]
     fn each_ack_mode_requires_its_number_of_replicas() {

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::NodeId;
+use crate::node::WITNESS_ZONE;
 
 /// A node, as placement sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,13 @@ pub struct Candidate {
     pub bytes: u64,
     /// Its capacity, in bytes.
     pub capacity: u64,
+}
+
+impl Candidate {
+    /// Returns whether the node only votes, and so takes not even an empty copy.
+    pub(super) fn is_witness(&self) -> bool {
+        self.capacity == 0 && self.zone == WITNESS_ZONE
+    }
 }
 
 /// A placement request.
@@ -106,7 +114,7 @@ pub fn unable(candidates: &[Candidate], wish: &Wish) -> Unable {
     let mut unable = Unable::default();
     for candidate in candidates.iter().filter(|candidate| Some(candidate.node) != wish.owner) {
         match candidate {
-            Candidate { capacity: 0, .. } => {}
+            candidate if candidate.is_witness() => {}
             Candidate { up: false, .. } => unable.down += 1,
             Candidate { draining: true, .. } => unable.draining += 1,
             candidate if !has_room(candidate, wish) => unable.full += 1,
@@ -119,16 +127,16 @@ pub fn unable(candidates: &[Candidate], wish: &Wish) -> Unable {
 fn usable(candidate: &Candidate, wish: &Wish) -> bool {
     candidate.up
         && !candidate.draining
+        && !candidate.is_witness()
         && Some(candidate.node) != wish.owner
         && !wish.without.contains(&candidate.node)
         && !wish.beside.contains(&candidate.node)
         && has_room(candidate, wish)
 }
 
-/// A witness has no room even for an empty copy.
 fn has_room(candidate: &Candidate, wish: &Wish) -> bool {
     (wish.is_patch && wish.holders.contains(&candidate.node))
-        || candidate.bytes.saturating_add(wish.size).max(1) <= candidate.capacity
+        || candidate.bytes.saturating_add(wish.size) <= candidate.capacity
 }
 
 /// Compares the fractions of their capacity that both nodes would use, without rounding.

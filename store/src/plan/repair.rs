@@ -174,7 +174,7 @@ impl<'a> Planner<'a> {
             let arriving = rule.arriving.get(&candidate.node).copied().unwrap_or_default();
             candidate.bytes = candidate.bytes.saturating_add(arriving);
         }
-        let staying = candidates.iter().filter(|candidate| candidate.up && !candidate.draining);
+        let staying = candidates.iter().filter(|it| it.up && !it.draining && !it.is_witness());
         let zones = staying.map(|candidate| &candidate.zone).collect::<BTreeSet<_>>().len();
         let sites = sites.iter().map(|site| (site.candidate.node, site)).collect();
         Self {

@@ -34,6 +34,21 @@ fn default_save_is_complete_with_one_replica_and_fails_without_it() {
 }
 
 #[test]
+fn storage_node_without_capacity_is_no_witness() {
+    let mut cluster = Cluster::start(1, 1);
+    cluster.kill("s1");
+    cluster.set_env(vec![("CAIRN_NODE_CAPACITY".into(), "0".into())]);
+    cluster.revive("s1");
+    cluster.set_env(Vec::new());
+    until("s1 has no capacity", || {
+        cluster.cairn("n1", ["node", "ls"]).text().contains(r#""capacity": 0"#).then_some(())
+    });
+    let file = cluster.scratch().join("state");
+    fs::write(&file, "a").unwrap();
+    cluster.cairn("n1", ["--timeout", "10s", "save", "a", file.to_str().unwrap()]).expect(7);
+}
+
+#[test]
 fn standby_waits_for_the_single_copy() {
     let mut cluster = cluster();
     let start = |cluster: &Cluster, node: &str| {
