@@ -178,7 +178,7 @@ pub enum Stage {
     /// The agent does not own the name.
     #[default]
     Standby,
-    /// The agent loads the state, or waits to restart the command.
+    /// The agent loads the state, or waits to restart or to resume the command.
     Starting,
     /// The command runs.
     Running,

@@ -70,6 +70,11 @@ impl Agents {
         self.lock().running().any(|agent| agent.name == *name)
     }
 
+    /// Returns whether a cluster manager's agent for `name` is running. An agent of 0.2.0 does not report its kind.
+    pub fn may_be_managed(&self, name: &Name) -> bool {
+        self.lock().running().any(|agent| agent.name == *name && agent.activity.is_none_or(|it| it.is_managed))
+    }
+
     /// Returns the aggregate figures.
     pub fn totals(&self, now: WallTime) -> Totals {
         let seen = self.lock();

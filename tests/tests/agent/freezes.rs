@@ -3,9 +3,9 @@
 use std::fs;
 
 use cairn_store::proc::Process;
-use cairn_tests::Cluster;
 use cairn_tests::agent::{Agent, process, until_gone, words};
 use cairn_tests::wait::until;
+use cairn_tests::{Cluster, http};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Starts a daemon that survives its parent and a hang-up, and that notes each time that it is resumed.
@@ -37,6 +37,7 @@ fn let_lease_expire(cluster: &Cluster, agent: &Agent, name: &str) -> Pid {
     agent.signal(Signal::STOP);
     until("the lease expires", || cluster.show("n1", name)["lease"].is_null().then_some(()));
     assert_eq!(Process::of(daemon.as_raw_nonzero()).stat().map(|stat| stat.state), Some(b'T'));
+    assert_eq!(http::get(&cluster.node("n1").http, &format!("/primary/{name}")).unwrap().0, 503);
     let _ = fs::remove_file(cluster.scratch().join(format!("n1-{name}.resumed")));
     daemon
 }

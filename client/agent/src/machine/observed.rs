@@ -18,6 +18,8 @@ pub struct Observed {
     pub started_at: Option<Duration>,
     /// The result of the running command's health check, if it has one.
     pub health: Option<Check>,
+    /// Whether the command is frozen until its lease is revived.
+    pub is_frozen: bool,
     /// Length of the last pause in this ownership.
     pub pause: Option<Duration>,
     /// Whether a request or a load has failed since the last load that succeeded.
@@ -43,7 +45,10 @@ impl Observed {
             (Event::Ended(..), _) => {
                 self.started_at = None;
                 self.health = None;
+                self.is_frozen = false;
             }
+            (Event::Frozen, _) => self.is_frozen = true,
+            (Event::Thawed, _) => self.is_frozen = false,
             (Event::Checked(Ok(())), Some(_)) => self.health = Some(Check::Passing),
             (Event::Checked(Err(_)), Some(Check::Passing)) => self.health = Some(Check::Failing),
             (Event::Cut(_, pause), _) if !pause.is_zero() => self.pause = Some(*pause),
@@ -61,7 +66,7 @@ impl Observed {
         match role {
             Role::Unpromoted => *self = Self { is_stalled: self.is_stalled, ..Self::default() },
             Role::Promoted if is_stopping => self.stage = Stage::Stopping,
-            Role::Promoted if self.started_at.is_some() => self.stage = Stage::Running,
+            Role::Promoted if self.started_at.is_some() && !self.is_frozen => self.stage = Stage::Running,
             Role::Promoted | Role::Promoting => self.stage = Stage::Starting,
             Role::Demoting | Role::Lost => self.stage = Stage::Stopping,
         }
@@ -82,6 +87,8 @@ mod tests {
             (Event::Checked(Err("busy".into())), Stage::Running, Some(Check::Starting)),
             (Event::Checked(Ok(())), Stage::Running, Some(Check::Passing)),
             (Event::Checked(Err("busy".into())), Stage::Running, Some(Check::Failing)),
+            (Event::Frozen, Stage::Starting, Some(Check::Failing)),
+            (Event::Thawed, Stage::Running, Some(Check::Failing)),
             (Event::Ended(Ended::default(), None), Stage::Starting, None),
             (Event::Checked(Ok(())), Stage::Starting, None),
         ];

@@ -342,7 +342,7 @@ impl Case<'_> {
             },
             _ if keeps_failing => "its command keeps failing",
             _ if gap < TAKEOVER_MAX => return None,
-            AppState::Starting => "its agent has not started the command",
+            AppState::Starting => "its agent has not started or resumed the command",
             AppState::Stopping => "its agent is still stopping the command or saving its state",
             _ if app.maintenance => "its maintenance prevents a takeover",
             _ => "no standby has taken over",

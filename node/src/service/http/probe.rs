@@ -70,7 +70,7 @@ pub async fn is_primary(core: &Core, name: &str) -> bool {
     let segment = name.parse().ok().and_then(|name| view.state.by_name(&name));
     segment.is_some_and(|segment| {
         segment.owner == Some(core.me())
-            && (view.state.lease(segment.id).is_some() || core.agents.runs(&segment.name))
+            && (view.state.lease(segment.id).is_some() || core.agents.may_be_managed(&segment.name))
     })
 }
 
