@@ -101,10 +101,7 @@ impl Service {
             let inline = inline.map(Bytes::from_owner);
             let save =
                 Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, inline, meter };
-            let saved = save.run().await.map_err(|error| match save.details.needs_replica {
-                true => Error { hint: error.hint.map(|hint| hint.replace(FEWER_REPLICAS, "")), ..error },
-                false => error,
-            });
+            let saved = save.run().await.map_err(|error| with_usable_hint(error, &save.details));
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             match &saved {
                 Ok(_) => core.metrics.saved(core.env.clock.now().saturating_sub(begun)),
@@ -148,6 +145,16 @@ const REGISTERS_MAX: u32 = 64;
 
 /// The end of the hint for a save that has too few targets.
 const FEWER_REPLICAS: &str = ", or lower --replicas";
+
+/// Replaces [`FEWER_REPLICAS`] in the hint for an fsync, which that advice would not help.
+fn with_usable_hint(error: Error, details: &SaveDetails) -> Error {
+    let instead = match details {
+        SaveDetails { needs_replica: false, .. } => return error,
+        SaveDetails { may_degrade: true, allows_single_copy: false, .. } => ", or give the agent --allow-single-copy",
+        _ => "",
+    };
+    Error { hint: error.hint.map(|hint| hint.replace(FEWER_REPLICAS, instead)), ..error }
+}
 
 /// A place among the caller's concurrent transfers, and one among the node's.
 type Permit = (Share, OwnedSemaphorePermit);

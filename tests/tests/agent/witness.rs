@@ -7,7 +7,7 @@ use cairn_tests::agent::{Agent, words};
 use cairn_tests::wait::until;
 
 /// Starts n1 and n2, and the witness s1.
-fn cluster() -> Cluster {
+pub(super) fn cluster() -> Cluster {
     let mut cluster = Cluster::start(2, 1);
     cluster.kill("s1");
     cluster.set_env(vec![("CAIRN_NODE_ROLE".into(), "witness".into())]);

@@ -10,7 +10,7 @@ use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, bins, mounts};
 use rustix::process::Signal;
 
-use super::{Machine, SYNC};
+use super::{Machine, SYNC, until_logged};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const WRITER: &str = "for n in $(seq 100000); do echo $n >> log; sync log; echo record $n; done";
@@ -69,6 +69,19 @@ fn hung_keeper_is_dropped_and_later_keeps_the_log_again() {
     cluster.signal("n3", Signal::CONT);
     until("the old log is deleted", || old.iter().all(|part| !part.exists()).then_some(()));
     until_appending(&cluster, &agent, "n3");
+}
+
+#[test]
+fn log_beside_a_witness_has_two_keepers_and_waits_for_the_second() {
+    let Some(cluster) = mounts::can_use_fuse().then(crate::agent::witness::cluster) else { return };
+    let machine = Machine::new(&cluster, "app", "n1");
+    let agent = machine.start(&cluster, &[SYNC, &["--timeout", "10s"]].concat());
+    machine.begin(WRITER);
+    until_appending(&cluster, &agent, "n2");
+    assert!(parts_on(&cluster, "s1").is_empty());
+    until("the cluster is healthy", || (cluster.cairn("n1", ["cluster", "health"]).code == 0).then_some(()));
+    cluster.kill("n2");
+    until_logged(&agent, "--allow-single-copy");
 }
 
 #[test]
