@@ -83,23 +83,27 @@ mod tests {
     use super::*;
     use crate::machine::Here;
 
+    fn look(head: u64, lease: Option<u64>, is_synced: bool) -> Event {
+        let seen = Seen {
+            segment: SegmentId(Default::default()),
+            epoch: Epoch(1),
+            ours: false,
+            owner: "n2".parse().ok(),
+            lease: lease.map(Duration::from_secs),
+            former_owner: Default::default(),
+            head: Some(Version(head)),
+            is_synced,
+            received: None,
+            pinned: Default::default(),
+        };
+        Event::Seen(Some(seen), Here::Copy)
+    }
+
     /// Each look has its second, the head, and the seconds that remain of the lease. The command starts at second 21.
     fn measure(looks: &[(u64, u64, Option<u64>)], is_synced: bool) -> Option<(u64, Option<u64>)> {
         let mut timer = TakeoverTimer::default();
         for &(second, head, lease) in looks {
-            let seen = Seen {
-                segment: SegmentId(Default::default()),
-                epoch: Epoch(1),
-                ours: false,
-                owner: "n2".parse().ok(),
-                lease: lease.map(Duration::from_secs),
-                former_owner: Default::default(),
-                head: Some(Version(head)),
-                is_synced,
-                received: None,
-                pinned: Default::default(),
-            };
-            timer.record(Duration::from_secs(second), &Event::Seen(Some(seen), Here::Copy));
+            timer.record(Duration::from_secs(second), &look(head, lease, is_synced));
         }
         timer.record(Duration::from_secs(21), &Event::Started(1));
         timer.last.map(|takeover| (takeover.length_ms, takeover.lost_ms))
@@ -113,5 +117,19 @@ mod tests {
         assert_eq!(measure(&looks, true), Some((6000, Some(0))));
         assert_eq!(measure(&looks[2..], false), Some((6000, None)), "the version's age is unknown");
         assert_eq!(measure(&looks[3..], true), None);
+    }
+
+    /// Such a rollback may have abandoned a commit log.
+    #[test]
+    fn loss_is_unknown_after_a_rollback_without_an_owner() {
+        let mut rolled_back = look(2, None, true);
+        if let Event::Seen(Some(seen), _) = &mut rolled_back {
+            seen.epoch = cairn_store::steering::epoch_after_rollback(seen.epoch);
+        }
+        let mut timer = TakeoverTimer::default();
+        for event in [look(1, Some(5), true), look(1, None, true), rolled_back, Event::Started(1)] {
+            timer.record(Duration::ZERO, &event);
+        }
+        assert_eq!(timer.last, None);
     }
 }

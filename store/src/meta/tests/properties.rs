@@ -8,8 +8,9 @@ use proptest::test_runner::TestRunner;
 
 use super::draft::logs;
 use crate::id::{CopyId, RequestId, SegmentId};
+use crate::lease::LEASE_MIN;
 use crate::meta::apply::Position;
-use crate::meta::command::{Command, Entry, Outcome, Rejection, Reply};
+use crate::meta::command::{Command, Entry, Outcome, Rejection, Reply, Request};
 use crate::meta::invariant::{broken, violations};
 use crate::meta::snapshot::Loader;
 use crate::meta::state::State;
@@ -230,6 +231,23 @@ proptest! {
                 let Some(owner) = segment.owner else { continue };
                 let first = *owners.entry((segment.name.clone(), segment.epoch)).or_insert((segment.id, owner));
                 prop_assert_eq!(first, (segment.id, owner), "two owners in one epoch of {}", segment.name);
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_epoch_of_the_current_owner_is_revived(log in logs()) {
+        let (state, _) = applied(&log.0);
+        let (last, entry) = log.0.last().unwrap();
+        let request = Request { id: super::ids::request(1 << 20), until: state.time.after(LEASE_MIN) };
+        for segment in state.segments.values() {
+            for epoch in (0..=segment.epoch.next().0).map(Epoch) {
+                let command = Command::Revive { request, segment: segment.id, epoch, span: LEASE_MIN };
+                let mut after = state.clone();
+                let reply = after.apply(Position { index: last.index + 1, ..*last }, &Entry { command, ..*entry });
+                prop_assert_eq!(reply.is_ok(), epoch == segment.epoch && segment.owner.is_some(), "{:?}", reply);
+                prop_assert_eq!(after.lease(segment.id).is_some(), reply.is_ok() || state.lease(segment.id).is_some());
+                prop_assert_eq!(&after.segments, &state.segments);
             }
         }
     }
