@@ -24,6 +24,8 @@ use crate::machine::Event;
 const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// Delay before a failed renewal is retried.
 const RETRY_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(50));
+/// Interval at which an agent that may not revive its lease checks the name.
+const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A lease that is renewed until this is dropped.
 #[derive(Debug)]
@@ -107,14 +109,17 @@ impl Renewal {
         loop {
             let term = *terms.borrow();
             clock.sleep_until(term.renew_at()).await;
-            if is_stuck() {
-                // A renewal would only keep the standbys waiting.
-                sleep(backoff.next_delay()).await;
-                continue;
-            }
             // Count the term from before the request is first sent (R5).
             let asked = clock.now();
             let is_over = self.revives && asked >= term.end();
+            if is_stuck() {
+                // A renewal would only keep the standbys waiting. A frozen command must still end after a takeover.
+                if is_over && self.is_superseded().await {
+                    return Error::new(Code::Conflict, "the name was claimed or removed while the disk hung");
+                }
+                sleep(if is_over { TAKEOVER_CHECK_INTERVAL } else { backoff.next_delay() }).await;
+                continue;
+            }
             match self.send(term.span(), is_over).await {
                 Ok(span) => drop(terms.send_replace(Term::new(asked, span))),
                 Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => return error,
@@ -125,6 +130,11 @@ impl Renewal {
                 Err(_) => sleep(backoff.next_delay()).await,
             }
         }
+    }
+
+    async fn is_superseded(&self) -> bool {
+        let shown = self.client.show_lagging(&self.name).await;
+        shown.map_or_else(|error| error.code == Code::NotFound, |shown| shown.summary.epoch > self.epoch)
     }
 
     /// Sends a plain renewal while the term lasts, because every release knows that request.
