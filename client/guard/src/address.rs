@@ -35,6 +35,8 @@ pub const LIFETIME_MAX: Duration = Duration::from_secs(10);
 /// Longest time for which the kernel keeps an expired address.
 pub const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time for which a frozen command waits for its addresses.
+const RESTORE_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Number of announcements after an address has arrived, because one may be lost.
 const ANNOUNCEMENTS: u32 = 5;
 
@@ -132,7 +134,7 @@ impl Assignment {
     }
 
     /// Follows the deadlines until their sender is dropped.
-    async fn keep(self, mut deadlines: watch::Receiver<Option<Moment>>) {
+    async fn keep(self, mut deadlines: watch::Receiver<Option<Moment>>, is_added: watch::Sender<bool>) {
         let (mut announced, mut has_failed) = (0_u32, false);
         while deadlines.has_changed().is_ok() {
             let deadline = *deadlines.borrow_and_update();
@@ -142,6 +144,7 @@ impl Assignment {
             }
             has_failed = applied.is_err();
             announced = if has_failed || deadline.is_none() { 0 } else { announced.saturating_add(1) };
+            is_added.send_replace(announced > 0);
             let _ = timeout(REFRESH_INTERVAL, deadlines.changed()).await;
         }
         // After a failure, the address still expires.
@@ -157,7 +160,8 @@ fn failure(ip: IpAddr, error: &io::Error) -> io::Error {
 #[derive(Default)]
 pub(crate) struct Addresses {
     deadline: watch::Sender<Option<Moment>>,
-    keepers: Vec<JoinHandle<()>>,
+    /// The task of each address, and whether it has added that.
+    keepers: Vec<(JoinHandle<()>, watch::Receiver<bool>)>,
 }
 
 impl Addresses {
@@ -167,7 +171,8 @@ impl Addresses {
         let assignment = Assignment { ip, interface: address.interface().map_err(|error| failure(ip, &error))? };
         let deadline = *self.deadline.borrow();
         assignment.apply(deadline, false).await?;
-        self.keepers.push(tokio::spawn(assignment.keep(self.deadline.subscribe())));
+        let (report, is_added) = watch::channel(true);
+        self.keepers.push((tokio::spawn(assignment.keep(self.deadline.subscribe(), report)), is_added));
         Ok(())
     }
 
@@ -176,10 +181,21 @@ impl Addresses {
         self.deadline.send_replace(deadline);
     }
 
+    /// Adds withdrawn addresses again, and waits briefly until the command can send from them.
+    pub(crate) async fn restore(&mut self, deadline: Moment) {
+        self.set_deadline(Some(deadline));
+        let added = async {
+            for (_, is_added) in &mut self.keepers {
+                let _ = is_added.wait_for(|is_added| *is_added).await;
+            }
+        };
+        let _ = timeout(RESTORE_WAIT_MAX, added).await;
+    }
+
     /// Removes the addresses, and waits until they are gone.
     pub(crate) async fn remove(self) {
         drop(self.deadline);
-        for keeper in self.keepers {
+        for (keeper, _) in self.keepers {
             let _ = keeper.await;
         }
     }

@@ -105,8 +105,13 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
         freeze: None,
     };
     guard.extend(&mut agent, stop, kill).await?;
-    let message = match guard.start(&args).await {
-        Ok(pid) => GuardMessage::Ended(guard.watch(&mut agent, pid).await?),
+    let message = match guard.start(&args, stop).await {
+        Ok(Some(pid)) => GuardMessage::Ended(guard.watch(&mut agent, pid).await?),
+        Ok(None) => {
+            agent.send(GuardMessage::Stopping).await;
+            // An orderly end would vouch for files that an earlier crash may have left.
+            GuardMessage::Ended(Ended { signal: Some(Signal::KILL.as_raw()), ..Ended::default() })
+        }
         Err(error) => {
             guard.kill().await;
             GuardMessage::Failed(error.to_string())
@@ -191,10 +196,14 @@ struct Guard {
 }
 
 impl Guard {
-    /// Starts the command in its own process group, so that Ctrl-C reaches only the agent.
-    async fn start(&mut self, args: &GuardArgs) -> io::Result<Pid> {
+    /// Starts the command in its own process group, so that Ctrl-C reaches only the agent. Returns `None` if the
+    /// kernel has taken until `stop` to add the addresses.
+    async fn start(&mut self, args: &GuardArgs, stop: Moment) -> io::Result<Option<Pid>> {
         for address in &args.address {
             self.addresses.add(*address).await?;
+        }
+        if stop.left().is_zero() {
+            return Ok(None);
         }
         self.slice.iter().try_for_each(Slice::open)?;
         let own = getpid().as_raw_nonzero().get().to_string();
@@ -210,7 +219,7 @@ impl Guard {
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| io::Error::other("the command has no process id"))?;
         self.main = Some(pid);
-        Ok(pid)
+        Ok(self.main)
     }
 
     /// Supervises the command until it and all its descendants have exited.
@@ -281,6 +290,9 @@ impl Guard {
         self.alarms.stop.set(stop)?;
         self.alarms.kill.set(kill)?;
         self.kill_at = kill;
+        if self.freeze.as_ref().is_some_and(|freeze| freeze.is_complete) && !stop.left().is_zero() {
+            self.addresses.restore(kill).await;
+        }
         if let Some(freeze) = self.freeze.take_if(|_| !stop.left().is_zero()) {
             if freeze.is_complete {
                 // The agent must watch the deadline again before the command runs.
