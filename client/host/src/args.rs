@@ -63,7 +63,7 @@ pub struct RunArgs {
     /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
     pub lease: Duration,
-    /// What happens to the command if the lease cannot be renewed in time.
+    /// Action on the command if the lease cannot be renewed in time.
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = OnOutage::Stop)]
     pub(crate) on_outage: OnOutage,
     /// While another node holds the lease, keep the newest version on this node. Take over when the lease expires or

@@ -177,7 +177,7 @@ pub(super) async fn clear_leftovers(program: &Program) -> Result<Option<Lock>, R
         lock = Lock::take(&slice.lock_file()).map_err(Report::io("cannot lock the cgroup"))?;
         fence(slice).await?;
     }
-    // An address that does not expire is somebody else's, and the guard would remove it.
+    // An address that does not expire belongs to another program, and the guard would remove it.
     let expired_at = Instant::now() + address::LIFETIME_MAX + 2 * address::EXPIRY_DELAY_MAX;
     for address in &program.addresses {
         while address.is_here().map_err(Report::io("cannot list this machine's addresses"))? {

@@ -186,7 +186,7 @@ impl Project {
         self.engine.ids(Some(format!("label=com.docker.compose.project={}", self.config.name))).await
     }
 
-    /// Checks that Compose accepts the override, and that a unit would run the same project as the user has so far.
+    /// Checks that Compose accepts the override, and that a unit would run the same project as the user's shell.
     pub(crate) async fn check(&self, site: &Site) -> Result<(), Report> {
         let text = self.override_file(site).await?.text;
         let draft = tempfile::NamedTempFile::new().and_then(|draft| fs::write(&draft, text).map(|()| draft));

@@ -56,7 +56,7 @@ pub(crate) async fn run(name: &Name, output: &Output) -> Result<(), Report> {
         fs::remove_file(&file).map_err(Report::io(format!("cannot remove {}", file.display())))?;
     }
     if let Some(slice) = value(SLICE_KEY) {
-        // The slice keeps its fence for as long as it exists.
+        // The slice keeps its fence until it is removed.
         Unit(slice.into()).stop().await?;
     }
     systemctl("daemon-reload").run().await?;

@@ -10,7 +10,7 @@ use cairn_tests::wait::until;
 use cairn_tests::{Cluster, skipped};
 use rustix::process::{Signal, kill_process};
 
-/// Enters the cgroup, and then writes a rising count to two open files in turn, for as long as they exist.
+/// Enters the cgroup, and then writes a rising count to two open files in turn, until they are removed.
 const WRITER: &str = r#"
     echo $$ > "$0/cgroup.procs" || exit
     exec 3<> first 4<> second
