@@ -46,6 +46,8 @@ use staged::{Content, Staged};
 
 /// Interval at which the mirror of a state that seems unchanged gets the chance to audit it.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+/// Largest directory whose first version is a tar stream, in bytes. The first image after a tar stream is sent whole.
+const FIRST_TAR_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of different warnings about the state that are logged.
 const WARNINGS_MAX: usize = 64;
 
@@ -132,6 +134,21 @@ impl StateReader {
     /// Continues the layout of the newest version, if that is an image with this index.
     pub(super) async fn inherit(self: &Arc<Self>, index: Option<Index>) {
         self.with_series(move |series| series.inherit(index.as_ref())).await;
+    }
+
+    /// Returns whether the state is large, and a command that may need a mirror is about to start on it.
+    pub(super) async fn expects_large_cuts(&self) -> bool {
+        let CaptureSetup { state, capture, has_command, has_snapshot, .. } = &self.setup;
+        let may_cut = *has_command && !has_snapshot && matches!(capture, Capture::Auto | Capture::Pause);
+        let Some(source) = state.source().filter(|_| may_cut && lock(&self.known).launched.is_none()) else {
+            return false;
+        };
+        blocking(move |_| source.data_above(FIRST_TAR_BYTES_MAX).is_some()).await.unwrap_or(false)
+    }
+
+    /// Lets the next version of a directory be an image.
+    pub(super) async fn begin_series(self: &Arc<Self>) {
+        self.with_series(Series::begin).await;
     }
 
     /// Records the version from which the state was loaded.

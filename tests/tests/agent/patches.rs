@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::files::{self, BLOCK};
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, prepared, store};
+use cairn_tests::{Cluster, mounts, prepared, store};
 use rustix::process::Signal;
 
 const SIZE: u64 = 6 * BLOCK;
@@ -52,7 +52,11 @@ impl App {
     }
 
     fn agent(&self, node: &str) -> Agent {
-        let (home, flags) = (self.home(node), ["--every", "200ms", "--standby", "--capture", "pause"]);
+        self.agent_with(node, &["--standby", "--capture", "pause"])
+    }
+
+    fn agent_with(&self, node: &str, flags: &[&str]) -> Agent {
+        let (home, flags) = (self.home(node), [&["--every", "200ms"], flags].concat());
         fs::create_dir_all(&home).unwrap();
         let mut command = self.cluster.command(node, words("app", &home.join("state"), &flags, SERVER));
         command.env("DATA", self.data(node)).env("ORDER", home.join("order"));
@@ -127,6 +131,25 @@ fn standby_is_patched_in_place_and_its_takeover_sends_only_changes() {
         app.change("n2", "for at in 0 1 2 3 4 5; do echo moved | dd of=$DATA bs=1M seek=$at conv=notrunc; done");
         app.until_followed(&former, "n2", "n1");
         assert!(app.received("n3") - received < BLOCK, "{received}, then {}", app.received("n3"));
+    }
+}
+
+#[test]
+fn first_cut_of_a_large_directory_is_a_patch_of_its_first_version() {
+    const LARGE: u64 = 65 * BLOCK;
+    for capture in ["auto", "mount"].into_iter().filter(|capture| *capture == "auto" || mounts::can_use_fuse()) {
+        let app = App { cluster: prepared::start(2, 0, &[]), is_directory: true };
+        fs::create_dir_all(app.home("n1").join("state")).unwrap();
+        fs::rename(files::random(&app.cluster.scratch(), "data", LARGE, 1), app.data("n1")).unwrap();
+        let mut owner = app.agent_with("n1", &["--capture", capture, "--lease", "1m", "--pause-max", "20s"]);
+        owner.until("saved");
+        owner.until_output("serving");
+        app.change("n1", "printf first >&3");
+        owner.until("saved");
+        owner.signal(Signal::TERM);
+        owner.end().expect(0);
+        assert!((LARGE..LARGE + BLOCK).contains(&app.received("n2")), "{capture}: {}", app.received("n2"));
+        assert_eq!(app.newest("n2").1, contents(&app.home("n1").join("state")));
     }
 }
 

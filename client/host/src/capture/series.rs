@@ -92,6 +92,11 @@ impl Series {
         self.versions = self.versions.take().or_else(|| index.map(|index| Versions::new(Some(index))));
     }
 
+    /// Begins a new layout, unless there is one.
+    pub(super) fn begin(&mut self) {
+        self.versions.get_or_insert_with(|| Versions::new(None));
+    }
+
     /// Continues from a loaded version, whose files may change before a mirror has them.
     pub(super) fn set_loaded(&mut self, source: &Source, loaded: DeliveredVersion) {
         let DeliveredVersion { digest, size, pages, index, durable_at } = loaded;

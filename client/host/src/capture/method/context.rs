@@ -51,12 +51,21 @@ impl Context {
         self.open_newest(&self.client.with_endpoints(self.local.clone(), NEWEST_WAIT_MAX))
     }
 
-    /// Lets the first version of a directory continue the layout of the newest one.
+    /// Lets the first version of a directory continue the layout of the newest one, or begin a layout if it is large.
     pub(super) async fn inherit_layout(&self) {
         if self.reader.seeks_layout() && !self.hangs.is_hung() {
             let index = timeout(NEWEST_WAIT_MAX, async { self.open_newest_here().await?.index().await }).await;
             self.reader.inherit(index.ok().flatten()).await;
+            if self.reader.expects_large_cuts().await && self.takes_first_image().await {
+                self.reader.begin_series().await;
+            }
         }
+    }
+
+    /// Returns whether the name is known to have no version, in a cluster that stores images.
+    async fn takes_first_image(&self) -> bool {
+        let client = self.client.with_timeout(NEWEST_WAIT_MAX);
+        client.show(&self.name).await.is_ok_and(|shown| shown.summary.head.is_none()) && client.takes_patches().await
     }
 
     /// Checks the type of the state's path, which no mount may cover.
