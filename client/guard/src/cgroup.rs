@@ -17,7 +17,7 @@ pub struct Cgroup {
     pub path: PathBuf,
     /// Its directory in the hierarchy that limits the number of processes.
     pub pids: PathBuf,
-    is_unified: bool,
+    pub(crate) is_unified: bool,
 }
 
 impl Cgroup {
@@ -31,11 +31,18 @@ impl Cgroup {
         Self { path, pids: mount.join("pids"), is_unified: false }
     }
 
-    /// Works like [`Self::root`], but takes only version 2. The result may not exist.
-    pub(crate) fn unified_root(mount: &Path) -> Self {
+    fn unified_root(mount: &Path) -> Self {
         let [path, pids] =
             ["unified", "pids"].map(|name| if is_unified(mount) { mount.into() } else { mount.join(name) });
         Self { path, pids, is_unified: true }
+    }
+
+    /// Returns the root of the hierarchy in which systemd tracks its units. In version 1, that has no freezer.
+    pub(crate) fn root_of_units(mount: &Path) -> Self {
+        match Self::unified_root(mount) {
+            unified if is_unified(&unified.path) => unified,
+            missing => Self { path: mount.join("systemd"), is_unified: false, ..missing },
+        }
     }
 
     /// Returns the cgroup at this relative path.

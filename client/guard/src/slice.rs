@@ -4,6 +4,7 @@
 //! container mounts it. Neither can therefore start on a standby, whether at a boot, by a restart policy or by hand. Once
 //! started, they run in the slice's cgroup, where the guard freezes and kills them without their manager's help.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -97,15 +98,14 @@ impl Slice {
 
     /// Returns its cgroup, which may not exist yet.
     pub fn cgroup(&self) -> Cgroup {
-        self.root().join(self.unit())
+        let root = if self.tenant == Tenant::Unit { Cgroup::root_of_units } else { Cgroup::root };
+        root(CGROUPS.as_ref()).join(self.unit())
     }
 
-    fn root(&self) -> Cgroup {
-        match self.tenant {
-            Tenant::Custom | Tenant::Containers => Cgroup::root(CGROUPS.as_ref()),
-            // systemd does not use the freezer of version 1.
-            Tenant::Unit => Cgroup::unified_root(CGROUPS.as_ref()),
-        }
+    /// Returns a second cgroup for a unit in version 1, where systemd does not use the freezer.
+    fn separate_freezer(&self) -> Option<Cgroup> {
+        let is_needed = self.tenant == Tenant::Unit && !self.cgroup().is_unified;
+        is_needed.then(|| Cgroup::root(CGROUPS.as_ref()).join(self.unit()))
     }
 
     /// Returns whether the command only calls a manager. The daemons that this leaves behind may serve others too, as
@@ -116,10 +116,13 @@ impl Slice {
 
     /// Creates the cgroup and the directory of the gate, if they are missing.
     pub fn create(&self) -> io::Result<()> {
-        if !self.root().path.join("cgroup.procs").exists() {
-            return Err(io::Error::other(format!("{CGROUPS} has no suitable hierarchy with a freezer")));
+        for Cgroup { path, .. } in self.separate_freezer().into_iter().chain([self.cgroup()]) {
+            if !path.with_file_name("cgroup.procs").exists() {
+                return Err(io::Error::other(format!("{CGROUPS} has no hierarchy with a freezer")));
+            }
+            fs::create_dir_all(path)?;
         }
-        fs::create_dir_all(self.cgroup().path).and_then(|()| fs::create_dir_all(GATES))
+        fs::create_dir_all(GATES)
     }
 
     /// Lets the application start.
@@ -138,7 +141,8 @@ impl Slice {
     pub(crate) fn fence(&self) -> bool {
         self.close_gate();
         let _ = [self.started_file(), self.unsaved_volume_file()].map(fs::remove_file);
-        self.cgroup().fence()
+        let had_processes = self.cgroup().fence();
+        self.separate_freezer().is_some_and(|freezer| freezer.fence()) || had_processes
     }
 
     /// Fences the application, and waits until its processes have exited.
@@ -148,6 +152,8 @@ impl Slice {
             if self.fence() {
                 quiet_at = Instant::now() + QUIET;
             } else if quiet_at <= Instant::now() || cgroup::children(&self.cgroup().path).is_empty() {
+                // systemd removes only its own cgroup.
+                let _ = self.separate_freezer().map(|freezer| fs::remove_dir(freezer.path));
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -167,6 +173,9 @@ impl Slice {
         if self.tenant != Tenant::Unit {
             return vec![slice];
         }
+        if let Some(freezer) = self.separate_freezer() {
+            return vec![freezer];
+        }
         let inner = cgroup::children(&slice.path).into_iter().flat_map(|unit| cgroup::children(&unit));
         // systemd starts the stop and reload commands of a unit with `Delegate=` in `.control`.
         let inner = inner.filter(|dir| !dir.ends_with(".control"));
@@ -176,13 +185,24 @@ impl Slice {
     /// Moves processes into the [freezers](Self::freezers). Returns whether all were there already.
     pub(crate) fn gather(&self) -> io::Result<bool> {
         let mut is_complete = true;
+        let mut enter = |freezer: &Path, pid: Pid| {
+            is_complete = false;
+            // The process may have exited. Otherwise the next call finds it again.
+            let _ = cgroup::write(&freezer.join("cgroup.procs"), &pid.as_raw_nonzero().to_string());
+        };
+        if let Some(freezer) = self.separate_freezer() {
+            let inside: HashSet<Pid> = freezer.processes().into_iter().collect();
+            self.processes()
+                .into_iter()
+                .filter(|pid| !inside.contains(pid))
+                .for_each(|pid| enter(&freezer.path, pid));
+            return Ok(is_complete);
+        }
         for unit in cgroup::children(&self.cgroup().path).iter().filter(|_| self.tenant == Tenant::Unit) {
             let inner = unit.join(INNER);
             for pid in cgroup::members(unit) {
                 fs::create_dir(&inner).or_else(|error| if inner.exists() { Ok(()) } else { Err(error) })?;
-                is_complete = false;
-                // The process may have exited. Otherwise the next call finds it again.
-                let _ = cgroup::write(&inner.join("cgroup.procs"), &pid.as_raw_nonzero().to_string());
+                enter(&inner, pid);
             }
         }
         Ok(is_complete)
