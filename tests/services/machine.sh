@@ -53,6 +53,8 @@ redis() {
 
 write_data_without_cairn() {
     docker run -d --name db --restart always -p 6381:6379 -v data:/data localhost/redis
+    # Only this machine has an override of its own.
+    echo 'services: { web: { hostname: mine } }' > shop/docker-compose.override.yml
     (cd shop && docker-compose up -d)
     for port in 6379 6381 6383; do eventually redis $port set counter 1000; done
     runuser -u postgres -- psql -c 'create table counter as select 1000 as n'

@@ -43,13 +43,16 @@ impl View for Added<'_> {
     fn table(&self) -> String {
         let (name, files) = (self.name, self.files.iter());
         let Some((node, owner)) = self.node.as_ref().zip(self.owner.as_ref()) else {
-            return files
-                .map(|file| format!("# {}\n{}", file.path.display(), file.text))
-                .collect::<Vec<_>>()
-                .join("\n");
+            let place = |file: &Generated| if file.is_appended { "at the end of " } else { "" };
+            let texts = files.map(|file| format!("# {}{}\n{}", place(file), file.path.display(), file.text));
+            return texts.collect::<Vec<_>>().join("\n");
         };
-        let verb = if self.changed { "wrote" } else { "kept" };
-        let written: String = files.map(|file| format!("{verb} {}\n", file.path.display())).collect();
+        let verb = |file: &Generated| match self.changed {
+            true if file.is_appended => "appended to",
+            true => "wrote",
+            false => "kept",
+        };
+        let written: String = files.map(|file| format!("{} {}\n", verb(file), file.path.display())).collect();
         match node == owner {
             true => format!("{written}{name} runs on {node}"),
             false => format!("{written}{name} runs on {owner}, and {node} stands by"),

@@ -1,10 +1,12 @@
 //! A Compose project. An override file gives its services the slice, the gate and the volumes in the state.
 //!
-//! Compose reads that file by itself, so the user's own `compose up` cannot start a second copy either.
+//! Compose reads that file by itself, so the user's own `compose up` cannot start a second copy either. `sources` arranges that.
+
+mod sources;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
@@ -13,14 +15,13 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::engine::{Engine, GATE_TARGET, LABEL};
-use crate::files::{self, Generated};
+use crate::files::Generated;
 use crate::tool::Tool;
 use crate::volumes::{Site, is_volume_name};
+use sources::Sources;
 
-/// The files that Compose searches for.
-const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// The name of Cairn's file if the user has an override.
-const SECOND_OVERRIDE: &str = "compose.cairn.yaml";
+pub(crate) use sources::LISTED_OVERRIDE;
+
 /// The arguments that print the project. A service of an inactive profile must not use the original volumes either.
 const CONFIG: [&str; 3] = ["--profile", "*", "config"];
 
@@ -29,7 +30,7 @@ pub(crate) struct Project {
     pub(crate) engine: Engine,
     /// Compose, with those files.
     compose: Tool,
-    override_path: PathBuf,
+    files: Sources,
     config: Config,
 }
 
@@ -126,34 +127,21 @@ impl Config {
 impl Project {
     pub(crate) async fn read(dir: &Path) -> Result<Self, Report> {
         let dir = std::path::absolute(dir).map_err(Report::io("cannot find the project"))?;
-        let main = FILES.into_iter().find(|name| dir.join(name).is_file()).ok_or_else(|| {
-            Report::invalid(format!("{} has no compose.yaml", dir.display()), "pass the project's directory")
-        })?;
-        let variables = fs::read_to_string(dir.join(".env")).unwrap_or_default();
-        let variable = |key| variables.lines().find_map(|line| line.trim_start_matches("export ").strip_prefix(key));
-        if variable("COMPOSE_FILE=").is_some() {
-            let hint = "merge those files into compose.yaml, or list them under its `include`";
-            return Err(Report::invalid(
-                "the project's .env sets COMPOSE_FILE, so Compose would ignore an override",
-                hint,
-            ));
-        }
-        let override_of = |name: &str| dir.join(name.replace(".y", ".override.y"));
-        let users = FILES.into_iter().map(override_of).find(|path| path.exists() && !files::is_generated(path));
-        let override_path = if users.is_some() { dir.join(SECOND_OVERRIDE) } else { override_of(main) };
+        let files = Sources::find(&dir)?;
         let engine = Engine(Tool::new("docker"));
-        let compose = find_compose(&engine).await?.in_folder(dir.clone()).with(["--file", main]);
-        let compose = compose.with(users.iter().flat_map(|path| [Path::new("--file"), path]));
+        let compose = find_compose(&engine).await?.in_folder(dir.clone());
+        let compose = compose.with(files.users.iter().flat_map(|name| ["--file", name]));
         let mut config: Config = serde_yaml_ng::from_str(&compose.with(CONFIG).read().await?)
             .map_err(|error| Report::internal(format!("cannot read the output of `compose config`: {error}")))?;
         if config.name.is_empty() {
             config.is_compose_1 = true;
             let real = dir.canonicalize().unwrap_or_else(|_| dir.clone());
-            let name = variable("COMPOSE_PROJECT_NAME=").or_else(|| real.file_name()?.to_str()).unwrap_or_default();
+            let name =
+                files.variable("COMPOSE_PROJECT_NAME").or_else(|| real.file_name()?.to_str()).unwrap_or_default();
             config.name =
                 name.to_lowercase().replace(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it), "");
         }
-        Ok(Self { engine, compose, override_path, config })
+        Ok(Self { engine, compose, files, config })
     }
 
     /// Returns the paths and the named volumes that the services may write to.
@@ -167,18 +155,22 @@ impl Project {
     }
 
     pub(crate) fn warning(&self) -> Option<String> {
-        self.override_path.ends_with(SECOND_OVERRIDE).then(|| {
-            format!(
-                "the project has its own override, so a plain `compose up` would start a copy that is neither fenced nor \
-                 saved; always add --file {SECOND_OVERRIDE} after the project's files"
-            )
-        })
+        let path = self.files.addition()?.path;
+        Some(format!(
+            "a new last line in {} keeps `compose up` from starting a second copy; add it to any template of that file",
+            path.display()
+        ))
     }
 
-    pub(crate) async fn override_file(&self, site: &Site) -> Result<Generated, Report> {
+    /// Returns the override, and then the lines that make Compose read it.
+    pub(crate) async fn gate_files(&self, site: &Site) -> Result<Vec<Generated>, Report> {
+        Ok([self.override_file(site).await?].into_iter().chain(self.files.addition()).collect())
+    }
+
+    async fn override_file(&self, site: &Site) -> Result<Generated, Report> {
         let overrides = self.config.overrides(site, &self.engine.cgroup_parent(&site.slice).await?);
         let text = serde_yaml_ng::to_string(&overrides).map_err(|error| Report::internal(error.to_string()))?;
-        Ok(Generated::gate(self.override_path.clone(), &site.slice, &text))
+        Ok(Generated::gate(self.files.override_path.clone(), &site.slice, &text))
     }
 
     /// Returns the ids of the project's containers.
@@ -196,7 +188,7 @@ impl Project {
         if config.clone().like_unit().read().await != config.read().await {
             return Err(Report::invalid("the project depends on variables of this shell", "set them in its .env"));
         }
-        let dir = cairn_client_files::folder_of(&self.override_path).display();
+        let dir = cairn_client_files::folder_of(&self.files.override_path).display();
         let here = self.engine.ids(Some(format!("label=com.docker.compose.project.working_dir={dir}"))).await?;
         let own = self.ids().await?;
         if here.iter().any(|id| !own.contains(id)) {
@@ -232,7 +224,7 @@ impl Project {
 
     /// Starts new containers. The override is written again, because the user may have added a service.
     pub(crate) async fn start(&self, site: &Site) -> Result<(), Report> {
-        self.override_file(site).await?.write()?;
+        self.gate_files(site).await?.iter().try_for_each(Generated::write)?;
         self.with_override(&["up", "--detach", "--force-recreate"]).await
     }
 
@@ -241,7 +233,7 @@ impl Project {
     }
 
     async fn with_override(&self, args: &[&str]) -> Result<(), Report> {
-        self.compose.with([Path::new("--file"), &self.override_path]).with(args).slow().run().await
+        self.compose.with([Path::new("--file"), &self.files.override_path]).with(args).slow().run().await
     }
 }
 

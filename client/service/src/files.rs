@@ -2,26 +2,28 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client_files::atomic_file::AtomicFile;
 use cairn_client_files::folder_of;
+use cairn_client_files::replaced::sync_folder_of;
 use cairn_client_guard::slice::{Slice, Tenant};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
+use rustix::fs::{Mode, OFlags};
 use serde::Serialize;
 
 use crate::unit::Unit;
 
 const UNITS: &str = "/etc/systemd/system";
 /// The start of each generated file. No other file is replaced or removed.
-const MARKER: &str = "# Written by Cairn";
+pub(crate) const MARKER: &str = "# Written by Cairn";
 /// The keys under which an agent's unit names the other files. systemd ignores them.
 pub(crate) const SLICE_KEY: &str = "X-Slice=";
 pub(crate) const GATE_FILE_KEY: &str = "X-GateFile=";
@@ -36,6 +38,9 @@ const LAST_SAVE_MAX: Duration = Duration::from_secs(300);
 pub(crate) struct Generated {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
+    /// Whether the text follows the user's own in that file.
+    #[serde(rename = "appended")]
+    pub(crate) is_appended: bool,
 }
 
 pub(crate) fn unit_path(unit: &str) -> PathBuf {
@@ -47,10 +52,14 @@ pub(crate) fn is_generated(path: &Path) -> bool {
 }
 
 impl Generated {
+    fn new(path: PathBuf, text: String) -> Self {
+        Self { path, text, is_appended: false }
+    }
+
     /// Returns a file that lets its manager start the application only while the slice's gate is open.
     pub(crate) fn gate(path: PathBuf, slice: &Slice, body: &str) -> Self {
         let why = "# The application can start only on the machine that owns its state; see `cairn apps`.";
-        Self { path, text: format!("{MARKER} for {}.\n{why}\n\n{body}", slice.unit()) }
+        Self::new(path, format!("{MARKER} for {}.\n{why}\n\n{body}", slice.unit()))
     }
 
     pub(crate) fn drop_in(unit: &Unit, slice: &Slice) -> Self {
@@ -60,7 +69,7 @@ impl Generated {
 
     pub(crate) fn slice(name: &Name, slice: &Slice) -> Self {
         let text = format!(include_str!("files/application.slice"), marker = MARKER, name = name);
-        Self { path: unit_path(&slice.unit()), text }
+        Self::new(unit_path(&slice.unit()), text)
     }
 
     pub(crate) fn is_current(&self) -> bool {
@@ -70,7 +79,8 @@ impl Generated {
     /// Refuses to replace a file of the user, or the gate of another application.
     pub(crate) fn check_replaceable(&self) -> Result<(), Report> {
         let head = self.text.lines().next().unwrap_or_default().as_bytes();
-        if !self.path.exists() || fs::read(&self.path).is_ok_and(|bytes| bytes.starts_with(head)) {
+        if self.is_appended || !self.path.exists() || fs::read(&self.path).is_ok_and(|bytes| bytes.starts_with(head))
+        {
             return Ok(());
         }
         let (whose, hint) = match is_generated(&self.path) {
@@ -87,12 +97,29 @@ impl Generated {
         }
         self.check_replaceable()?;
         let failed = || Report::io(format!("cannot write {}", self.path.display()));
+        if self.is_appended {
+            self.append().map_err(failed())?;
+            return Ok(sync_folder_of(&self.path).map_err(Fault::from)?);
+        }
         fs::create_dir_all(folder_of(&self.path)).map_err(failed())?;
         let draft = AtomicFile::create(&self.path).map_err(Fault::from)?;
         let mut file = draft.file().map_err(Fault::from)?;
         file.set_permissions(fs::Permissions::from_mode(0o644)).map_err(failed())?;
         file.write_all(self.text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed())?;
         Ok(draft.publish(true)?)
+    }
+
+    /// Appends the text. A new file belongs to the directory's owner, who may add lines of their own.
+    fn append(&self) -> io::Result<()> {
+        let is_new = !self.path.exists();
+        let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut file = fs::File::from(rustix::fs::open(&self.path, flags, Mode::from_raw_mode(0o644))?);
+        if is_new {
+            let folder = folder_of(&self.path).metadata()?;
+            fchown(&file, Some(folder.uid()), Some(folder.gid()))?;
+        }
+        file.write_all(self.text.as_bytes())?;
+        file.sync_all()
     }
 }
 
@@ -140,7 +167,7 @@ impl AgentUnit<'_> {
             cleanup = arguments(cleanup),
             stop_seconds = (self.grace + LAST_SAVE_MAX).as_secs(),
         );
-        Generated { path: unit_path(&Unit::of_agent(self.name).0), text }
+        Generated::new(unit_path(&Unit::of_agent(self.name).0), text)
     }
 }
 

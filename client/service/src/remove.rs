@@ -12,6 +12,7 @@ use cairn_store::name::Name;
 use serde::Serialize;
 
 use crate::checks;
+use crate::compose::LISTED_OVERRIDE;
 use crate::files::{GATE_FILE_KEY, SLICE_KEY, is_generated, unit_path};
 use crate::unit::{Unit, systemctl};
 
@@ -25,8 +26,9 @@ struct Removed<'a> {
 impl View for Removed<'_> {
     fn table(&self) -> String {
         let gate = self.gate_file.map(|path| {
+            let line = if path.contains(LISTED_OVERRIDE) { " and its line in .env" } else { "" };
             format!(
-                "\n{path} still keeps the application from starting here; delete it once no other machine runs it"
+                "\n{path} still keeps the application from starting here; delete it{line} once no other machine runs it"
             )
         });
         format!("removed {}; the files and versions of {} stay{}", self.unit, self.name, gate.unwrap_or_default())

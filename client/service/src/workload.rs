@@ -95,12 +95,12 @@ impl Workload {
         }
     }
 
-    /// Returns the file that makes the manager use the gate and the slice. A run command has options for that.
-    pub(crate) async fn gate_file(&self) -> Result<Option<Generated>, Report> {
+    /// Returns the files that make the manager use the gate and the slice. A run command has options for that.
+    pub(crate) async fn gate_files(&self) -> Result<Vec<Generated>, Report> {
         match &self.kind {
-            Kind::Unit(unit) => Ok(Some(Generated::drop_in(unit, &self.site.slice))),
-            Kind::Container(_) => Ok(None),
-            Kind::Compose(project) => project.override_file(&self.site).await.map(Some),
+            Kind::Unit(unit) => Ok(vec![Generated::drop_in(unit, &self.site.slice)]),
+            Kind::Container(_) => Ok(Vec::new()),
+            Kind::Compose(project) => project.gate_files(&self.site).await,
         }
     }
 

@@ -45,7 +45,7 @@ impl Plan {
             let workload =
                 Workload::read(site, program.unit.as_deref(), program.compose.as_deref(), &program.command).await?;
             plan.files.push(Generated::slice(name, &workload.site.slice));
-            plan.files.extend(workload.gate_file().await?);
+            plan.files.extend(workload.gate_files().await?);
             plan.workload = Some(workload);
         }
         plan.files.push(plan.agent_unit(globals, flags)?);
