@@ -3,7 +3,7 @@
 
 install_programs() {
     apt-get install -y --no-install-recommends systemd systemd-sysv dbus procps iproute2 iptables fuse3 python3 busybox-static \
-        docker.io docker-compose podman netavark redis-server postgresql ./*.deb
+        docker.io docker-compose podman netavark conntrack redis-server postgresql ./*.deb
     printf '%s\n' 'bind * ::*' 'requirepass secret' 'appendonly yes' 'appendfsync always' >> /etc/redis/redis.conf
     echo "listen_addresses = '*'" | tee -a /etc/postgresql/*/main/postgresql.conf
     echo 'host all all samenet trust' | tee -a /etc/postgresql/*/main/pg_hba.conf
@@ -125,6 +125,19 @@ script_that_runs_a_container_beside_the_state_is_reported() {
     cairn apps | grep 'script has no version'
     cairn service rm script
     cairn rm script --yes
+}
+
+udp_client_that_sends_before_the_start_reaches_the_container() {
+    local socket='import socket, time; s = socket.socket(type=socket.SOCK_DGRAM)' client
+    python3 -c "$socket"$'\nwhile True: s.sendto(b"hello", ("10.78.0.61", 5353)); time.sleep(0.02)' &
+    client=$!
+    cairn service add udp --state /srv/udp/ --address 10.78.0.61 -- podman run --user 0 --stop-signal KILL -p 5353:53/udp \
+        -v /usr:/usr:ro -v /srv/udp:/data localhost/redis \
+        python3 -c "$socket; s.bind(('', 53)); open('/data/got', 'wb', 0).write(s.recv(5)); time.sleep(3600)"
+    eventually grep hello udp/got
+    kill "$client"
+    cairn service rm udp
+    cairn rm udp --yes
 }
 
 standby_cannot_start_a_second_copy() {

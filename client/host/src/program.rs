@@ -127,6 +127,7 @@ impl ProgramArgs {
             command.extend(slice.flags().map(Into::into));
             command.extend(self.compose.into_iter().flat_map(|dir| ["--compose".into(), dir.into()]));
             command.extend(self.unit.map(|unit| format!("--unit={unit}").into()));
+            command.extend(self.address.iter().map(|address| format!("--address={}", address.ip()).into()));
             command.push("--".into());
         }
         command.extend(self.command);

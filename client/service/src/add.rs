@@ -21,10 +21,10 @@ use cairn_store::node::NodeName;
 use serde::Serialize;
 
 use crate::args::AddArgs;
-use crate::checks;
 use crate::files::Generated;
 use crate::unit::{Unit, systemctl};
 use crate::workload::Workload;
+use crate::{checks, flows};
 use plan::Plan;
 
 /// The result of the command.
@@ -77,6 +77,9 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     let is_active = unit.show(["ActiveState"]).await? == ["active"];
     if let Some(workload) = &plan.workload {
         workload.check_alone().await?;
+        if !plan.run.program.address.is_empty() {
+            flows::check(workload)?;
+        }
         workload.fetch_images().await?;
     }
     if changed || !is_active {

@@ -1,6 +1,7 @@
 //! Arguments of `cairn service` and `cairn supervise`.
 
 use std::ffi::{OsStr, OsString};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cairn_client_guard::slice::Slice;
@@ -97,6 +98,9 @@ pub struct SuperviseArgs {
     /// A service of systemd.
     #[arg(long)]
     pub(crate) unit: Option<String>,
+    /// The agent's --address.
+    #[arg(long)]
+    pub(crate) address: Vec<IpAddr>,
     /// A command that runs a container.
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,

@@ -11,7 +11,7 @@
 //! - [`args`]: the flags; `add`, `remove`: the commands; `checks`: the checks before an installation; `files`: its files;
 //! - `supervise`: one run of a `workload`, which is a `unit`, a [`run_command`] or a `compose` project;
 //! - `engine`: Docker and Podman; `volumes`: moves named volumes into the state; `mounts`: checks what containers write to;
-//! - `tool`: runs other programs.
+//! - `flows`: leads UDP clients to a new container; `tool`: runs other programs.
 
 mod add;
 pub mod args;
@@ -19,6 +19,7 @@ mod checks;
 mod compose;
 mod engine;
 mod files;
+mod flows;
 mod mounts;
 mod remove;
 pub mod run_command;

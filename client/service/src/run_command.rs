@@ -125,6 +125,13 @@ impl RunCommand {
         Some(format!("the unit does not have this shell's {name}; pass it with --env-file"))
     }
 
+    pub(crate) fn may_publish_udp(&self) -> bool {
+        self.options.iter().any(|option| match option.name.as_str() {
+            "p" | "publish" => option.value.as_ref().is_some_and(|ports| ports.contains("udp")),
+            name => ["P", "publish-all"].contains(&name),
+        })
+    }
+
     /// Returns the call that pulls the image.
     pub(crate) fn pull(&self) -> Tool {
         let shared = ["platform", "arch", "os", "variant", "authfile", "tls-verify"];

@@ -1,6 +1,7 @@
 //! `cairn supervise`: the guard's command for a workload. It starts the workload, and exits when that has ended.
 
 use std::fs;
+use std::net::IpAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use cairn_client_terminal::output::Output;
@@ -10,9 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::args::SuperviseArgs;
 use crate::engine::Mount;
-use crate::mounts;
 use crate::volumes::Site;
 use crate::workload::Workload;
+use crate::{flows, mounts};
 
 /// Interval at which the slice is checked for processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,13 +34,13 @@ pub async fn supervise(args: SuperviseArgs, output: &Output) -> Result<u8, Repor
         biased;
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
-        ended = run(&workload, output) => return ended,
+        ended = run(&workload, &args.address, output) => return ended,
     }
     workload.stop().await?;
     Ok(workload.exit_code().await?.unwrap_or(0))
 }
 
-async fn run(workload: &Workload, output: &Output) -> Result<u8, Report> {
+async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Result<u8, Report> {
     let slice = &workload.site.slice;
     let begun = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     workload.start().await?;
@@ -48,6 +49,9 @@ async fn run(workload: &Workload, output: &Output) -> Result<u8, Report> {
         // The fence would miss a container outside the slice.
         Err(report) => return workload.stop().await.and(Err(report)),
     };
+    for address in addresses {
+        flows::forget(workload, *address).await;
+    }
     fs::write(slice.started_file(), "").map_err(Report::io("cannot record the start"))?;
     let mut check_at = Instant::now();
     loop {
