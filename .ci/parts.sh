@@ -176,6 +176,9 @@ part_services() {
     tests/services/run "$programs"
 }
 
+part services-v1 'the same on machines with cgroup v1' 'client/guard client/service tests/debian.sh tests/services'
+part_services-v1() { CGROUPS=1 part_services; }
+
 part kubernetes 'the manifests, and two cases in a real cluster' \
     "deploy/container deploy/helm deploy/kubernetes client/kubernetes $host tests/kubernetes $external/kubernetes" 'external::kubernetes::'
 part_kubernetes() {

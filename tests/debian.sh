@@ -26,6 +26,8 @@ debian_id=cairn-$$
 debian_namespaces=()
 # Further options of systemd-nspawn.
 debian_options=()
+# The machines' version of control groups. For version 1, the host must have those hierarchies.
+debian_cgroups=2
 # Process ids of each booted machine's systemd-nspawn, and of its systemd.
 declare -A debian_nspawn=() debian_init=()
 trap debian_clean EXIT
@@ -112,17 +114,22 @@ debian_connect() {
 
 # `debian_boot NAME` boots a machine that has systemd. Unless it is connected, it has only its own loopback.
 debian_boot() {
-    local name=$1 own=$debian_id-$1 network=--private-network cgroup
+    local name=$1 own=$debian_id-$1 network=--private-network cgroup init=(--boot)
     [ ! -e "/run/netns/$own" ] || network=--network-namespace-path=/run/netns/$own
     cgroup=$(debian_cgroup "$name")
     mkdir "$cgroup"
     (
         echo "$BASHPID" > "$cgroup/cgroup.procs"
-        SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 exec systemd-nspawn --boot --directory "$debian/$name" --machine "$own" \
-            "$network" --register=no --keep-unit --link-journal=no --console=read-only "${debian_options[@]}"
+        if [ "$debian_cgroups" = 1 ]; then
+            debian_enter_controllers "$own"
+            # systemd-nspawn mounts the machine's own groups read-only.
+            init=(sh -c 'findmnt -lnt cgroup -o TARGET | xargs -n 1 mount -o remount,bind,rw && exec /lib/systemd/systemd')
+        fi
+        SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=$((debian_cgroups == 2)) exec systemd-nspawn --directory "$debian/$name" --machine "$own" \
+            "$network" --register=no --keep-unit --link-journal=no --console=read-only "${debian_options[@]}" "${init[@]}"
     ) < /dev/null > "$debian/$name.console" 2>&1 &
     debian_nspawn[$name]=$!
-    if ! eventually grep -q . "$cgroup/payload/init.scope/cgroup.procs"; then
+    if ! eventually pgrep --parent "${debian_nspawn[$name]}" --exact systemd; then
         cat "$debian/$name.console" >&2
         return 1
     fi
@@ -148,6 +155,8 @@ debian_kill() {
     payload=$(debian_cgroup "$name")/payload
     # systemd-nspawn is not in the payload. It cleans up and exits.
     [ ! -d "$payload" ] || echo 1 > "$payload/cgroup.kill"
+    # In version 1, a frozen process does not die.
+    find /sys/fs/cgroup -ignore_readdir_race -path "*/$own/*" -name freezer.state -exec sh -c 'echo THAWED > "$1"' - {} \;
     wait "${debian_nspawn[$name]}" || true
     unset "debian_nspawn[$name]" "debian_init[$name]"
     # On a host with both versions of control groups, systemd-nspawn has created the group in both.
@@ -169,4 +178,15 @@ debian_cgroup() {
     mount=$(findmnt --types cgroup2 --first-only --noheadings --output TARGET)
     parent=$(sed -n 's/^0:://p' /proc/self/cgroup)
     echo "$mount${parent%/}/$debian_id-$1"
+}
+
+# `debian_enter_controllers NAME` moves this shell into a new group below its own, in each hierarchy of cgroup v1.
+debian_enter_controllers() {
+    local controllers parent group
+    while IFS=: read -r _ controllers parent; do
+        group=/sys/fs/cgroup/${controllers#name=}$parent/$1
+        mkdir "$group"
+        [ "$controllers" != cpuset ] || cp "$group"/../cpuset.{cpus,mems} "$group"
+        echo "$BASHPID" > "$group/cgroup.procs"
+    done <<< "$(grep -v ^0: /proc/self/cgroup)"
 }

@@ -140,6 +140,13 @@ udp_client_that_sends_before_the_start_reaches_the_container() {
     cairn rm udp --yes
 }
 
+# An engine reports success for the start of a container that it believes to be running.
+until_engines_notice_the_fence() {
+    eventually exits 1 pgrep -x 'redis-server|postgres'
+    eventually sh -c '! docker ps --quiet | grep .'
+    podman ps --all --sync
+}
+
 standby_cannot_start_a_second_copy() {
     exits 1 systemctl start redis-server
     exits 1 docker start db
@@ -192,6 +199,7 @@ nothing_can_run() {
     for pid in $servers; do
         # A thread in fsync has SIGSTOP pending, which is bit 18.
         grep -E '^(State:.T|SigPnd:.*[4-7c-f]....$)' "/proc/$pid/status" ||
+            grep ^FR "/sys/fs/cgroup/freezer$(sed -n 's/.*:freezer://p' "/proc/$pid/cgroup")/freezer.state" ||
             grep 1 "/sys/fs/cgroup$(sed -n 's/^0:://p' "/proc/$pid/cgroup" | sed 's/\.slice.*scope.*/.slice/')/cgroup.freeze"
     done
 }
