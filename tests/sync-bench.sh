@@ -6,6 +6,7 @@
 # write  a synced write of 4 KiB under --sync, beside a put of 4 KiB into three members of etcd
 # delay  the same write with DELAY_MS in each direction between the nodes, beside the same relay without a delay
 # sync   pgbench under --sync, beside PostgreSQL with two synchronous standbys
+# loss   the takeover of a writer with an open commit log, beside that of a writer under --capture mount
 # mount  pgbench under --capture mount, beside PostgreSQL without an agent
 # large  lag and CPU time per version for scattered writes to a large file, beside a small one
 #
@@ -15,7 +16,7 @@ set -euo pipefail
 : "${ROUNDS:=3}" "${ROUND:=6}" "${SCALE:=8}" "${CLIENTS:=8}" "${LARGE_MIB:=5120}" "${SMALL_MIB:=512}" "${FLAGS:=}"
 : "${DELAY_MS:=1}"
 
-all=(write delay sync mount large)
+all=(write delay sync loss mount large)
 . "$(dirname "$0")/patch-bench/parts.sh"
 need fusermount3 fuse3
 read -ra flags <<< "--lease 30s $FLAGS"
@@ -76,6 +77,35 @@ part_sync() {
     has_standbys() { [ "$(ask_peer "select count(*) from pg_stat_replication where sync_state = 'sync'")" = 2 ]; }
     wait_for server has_standbys
     compare_databases '`--sync`' 'two synchronous standbys' "≥ 0.$((CLIENTS > 1 ? 9 : 8)) × (1.3 ×)"
+}
+
+part_loss() {
+    for _ in $(seq "$ROUNDS"); do
+        lose_writer --sync >> own
+        lose_writer --capture mount >> peer
+    done
+    compare 'A takeover under `--sync`, lease 5 s' ms '`--capture mount`' '≤ 1,000 ms more'
+}
+
+# `lose_writer FLAG…` kills the machine of a busy writer, and prints the length of the takeover as the standby reports it.
+lose_writer() {
+    start_cluster
+    create_state state-n1 16
+    for name in n1 n2; do
+        start_agent "agent-$name" "$name" app "state-$name/" --standby --lease 5s "$@" \
+            -- "${python[@]}" write_synced "state-$name/data" $((2 * ROUND)) result
+        wait_for "agent-$name" has_lines 1 '^idle\|"applied"' "agent-$name.log"
+    done
+    kill -USR2 "${pids[agent-n1]}"
+    sleep "$ROUND"
+    kill_machine n1
+    takeover() { cairn apps | jq -ec '.apps[0].takeover // empty | {ms: .length_ms}' | grep .; }
+    wait_for agent-n2 succeeds takeover
+    takeover
+    stop agent-n2
+    stop dev
+    succeeds fusermount3 -uz state-n1 || true
+    rm -r nodes dev.log agent-n?.log state-n? .state-n*
 }
 
 part_mount() {
