@@ -23,6 +23,8 @@ set -euo pipefail
 : "${LONG:=600}" "${SHORT:=60}" "${LEASE:=5}" "${RUNS:=5}"
 # The rate of pgbench in transactions per second. By default it has no limit.
 : "${TPS:=}"
+# The number of versions that a successor saves before the former owner returns, and loads onto the same disk.
+: "${RETURN_AFTER:=0}"
 read -ra agent_flags <<< "${FLAGS:=}"
 
 all=(sqlite ranges directory files delta takeover agents load full postgres successor)
@@ -249,6 +251,7 @@ part_successor() {
     killed=$EPOCHREALTIME
     kill_machine n1
     wait_for agent-n2 grep -q '"started"' agent-n2.log
+    wait_for agent-n2 has_saves "$RETURN_AFTER" agent-n2
     returned=$EPOCHREALTIME
     start_node n1
     start_server n1
