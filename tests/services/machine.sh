@@ -155,6 +155,13 @@ standby_cannot_start_a_second_copy() {
     exits 1 pgrep -x 'redis-server|postgres'
 }
 
+container_without_the_override_is_removed() {
+    # The removal may interrupt Compose.
+    (cd shop && docker-compose --file docker-compose.yml up -d --no-deps web) || true
+    eventually journalctl --unit cairn-run@shop --grep 'without the settings in'
+    docker ps --all --quiet --filter volume=shop_data | exits 1 grep .
+}
+
 # An upgrade of its package does this.
 restart_of_the_unit_is_no_crash() {
     local supervisor

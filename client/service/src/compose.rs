@@ -157,7 +157,7 @@ impl Project {
     pub(crate) fn warning(&self) -> Option<String> {
         let path = self.files.addition()?.path;
         Some(format!(
-            "a new last line in {} keeps `compose up` from starting a second copy; add it to any template of that file",
+            "{} now lists the project's files: keep that line in any template, and call Compose only in that directory",
             path.display()
         ))
     }
@@ -175,7 +175,11 @@ impl Project {
 
     /// Returns the ids of the project's containers.
     pub(crate) async fn ids(&self) -> Result<Vec<String>, Report> {
-        self.engine.ids(Some(format!("label=com.docker.compose.project={}", self.config.name))).await
+        self.engine.ids(Some(self.filter())).await
+    }
+
+    fn filter(&self) -> String {
+        format!("label=com.docker.compose.project={}", self.config.name)
     }
 
     /// Checks that Compose accepts the override, and that a unit would run the same project as the user's shell.
@@ -220,6 +224,29 @@ impl Project {
         let ids: Vec<String> = all.into_iter().filter(|it| !it.is_gated_by(&site.slice)).map(|it| it.id).collect();
         self.engine.apply(&["update", "--restart=no"], &ids).await?;
         self.engine.apply(&["stop"], &ids).await
+    }
+
+    /// Fails if the project has a container that lacks the gate and is not among the `known`. It would confirm writes to the
+    /// original volumes, so it is removed. Compose may be about to start it, which a stop would not prevent.
+    pub(crate) async fn remove_ungated(&self, site: &Site, known: &[String]) -> Result<(), Report> {
+        let columns = format!(r#"{{{{.ID}}}} {{{{.Label "com.docker.compose.oneoff"}}}} {{{{.Label "{LABEL}"}}}}"#);
+        let list = self.engine.0.with(["ps", "--all", "--filter", &self.filter(), "--format", &columns]);
+        // An engine that does not reply starts no container either.
+        let list = list.read().await.unwrap_or_default();
+        let ungated =
+            list.lines().filter(|line| !line.ends_with(&site.slice.id)).filter_map(|line| line.split_once(" False"));
+        let ids: Vec<String> = ungated.map(|(id, _)| id.into()).filter(|id| !known.contains(id)).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.engine.apply(&["rm", "--force"], &ids).await?;
+        Err(Report::invalid(
+            format!(
+                "Compose has created a container without the settings in {}: removed it",
+                self.files.override_path.display()
+            ),
+            "call Compose in the project's directory, and without --file",
+        ))
     }
 
     /// Starts new containers. The override is written again, because the user may have added a service.

@@ -2,8 +2,12 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use cairn_client_guard::cgroup;
+use cairn_client_guard::slice::Slice;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
 use tokio::signal::unix::{SignalKind, signal};
@@ -12,13 +16,13 @@ use tokio::time::{Instant, sleep};
 use crate::args::SuperviseArgs;
 use crate::engine::Mount;
 use crate::volumes::Site;
-use crate::workload::Workload;
+use crate::workload::{Kind, Workload};
 use crate::{flows, mounts};
 
 /// Interval at which the slice is checked for processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval at which the manager is asked in any case, and the volumes outside the state are checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Delays between two checks of the manager and of the volumes outside the state.
+const CHECK_BACKOFF: Backoff = Backoff::doubling(POLL_INTERVAL, Duration::from_secs(10));
 /// Number of lines of a failed container's log that are repeated in the agent's.
 const LOG_LINES: &str = "20";
 
@@ -53,19 +57,24 @@ async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Resu
         flows::forget(workload, *address).await;
     }
     fs::write(slice.started_file(), "").map_err(Report::io("cannot record the start"))?;
-    let mut check_at = Instant::now();
+    let project =
+        if let Kind::Compose(project) = &workload.kind { Some((project, project.ids().await?)) } else { None };
+    let mut schedule = Schedule::now(slice);
     loop {
         sleep(POLL_INTERVAL).await;
         let is_empty = slice.processes().is_empty();
-        if !is_empty && Instant::now() < check_at {
+        if !is_empty && !schedule.is_due(slice) {
             continue;
+        }
+        if let Some((project, known)) = &project {
+            project.remove_ungated(&workload.site, known).await?;
         }
         match workload.exit_code().await {
             Ok(Some(0)) => return Ok(0),
             Ok(Some(code)) => return print_logs(workload, output).await.map(|()| code),
             Err(report) if is_empty => return Err(report),
             // A manager that does not reply is no reason to end a running application.
-            Ok(None) | Err(_) => check_at = Instant::now() + CHECK_INTERVAL,
+            Ok(None) | Err(_) => schedule.postpone(),
         }
         if let Some((place, _)) = outside.iter().find(|(_, mount)| mounts::is_written(mount, begun)) {
             tracing::warn!("the application writes to {place}, which is not saved");
@@ -73,6 +82,31 @@ async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Resu
                 outside.clear();
             }
         }
+    }
+}
+
+/// The time of the next check. Checks are frequent after a container has started or ended.
+struct Schedule {
+    at: Instant,
+    backoff: Backoff,
+    cgroups: Vec<PathBuf>,
+}
+
+impl Schedule {
+    fn now(slice: &Slice) -> Self {
+        Self { at: Instant::now(), backoff: CHECK_BACKOFF, cgroups: cgroup::children(&slice.cgroup().path) }
+    }
+
+    fn is_due(&mut self, slice: &Slice) -> bool {
+        let fresh = Self::now(slice);
+        if fresh.cgroups != self.cgroups {
+            *self = fresh;
+        }
+        self.at <= Instant::now()
+    }
+
+    fn postpone(&mut self) {
+        self.at = Instant::now() + self.backoff.next_delay();
     }
 }
 

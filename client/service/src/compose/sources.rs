@@ -87,7 +87,7 @@ impl Sources {
         (self.override_path.ends_with(LISTED_OVERRIDE) && self.variable(LIST) != Some(&list)).then(|| Generated {
             path: self.override_path.with_file_name(".env"),
             text: format!(
-                "\n{MARKER}. This list replaces any above. Delete it only with its last file.\n{LIST}='{list}'\n"
+                "\n{MARKER}. This list replaces any above. Delete it only together with {LISTED_OVERRIDE}.\n{LIST}='{list}'\n"
             ),
             is_appended: true,
         })
