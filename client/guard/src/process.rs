@@ -107,11 +107,7 @@ async fn guard(args: GuardArgs) -> io::Result<()> {
     guard.extend(&mut agent, stop, kill).await?;
     let message = match guard.start(&args, stop).await {
         Ok(Some(pid)) => GuardMessage::Ended(guard.watch(&mut agent, pid).await?),
-        Ok(None) => {
-            agent.send(GuardMessage::Stopping).await;
-            // An orderly end would vouch for files that an earlier crash may have left.
-            GuardMessage::Ended(Ended { signal: Some(Signal::KILL.as_raw()), ..Ended::default() })
-        }
+        Ok(None) => skip_late_start(&mut agent).await,
         Err(error) => {
             guard.kill().await;
             GuardMessage::Failed(error.to_string())
@@ -149,6 +145,7 @@ async fn begin(args: &GuardArgs, agent: &mut AgentChannel) -> io::Result<Option<
             return Ok(None);
         }
         tokio::select! {
+            biased;
             order = agent.order() => match order {
                 Some(AgentMessage::Until { stop, kill }) => lease = Some((stop, kill)),
                 Some(AgentMessage::Signal(number)) if !is_ending(number, args.stop_signal) => {}
@@ -161,9 +158,20 @@ async fn begin(args: &GuardArgs, agent: &mut AgentChannel) -> io::Result<Option<
                     return Ok(None);
                 }
             },
-            () = sleep(POLL_INTERVAL) => {}
+            () = sleep(POLL_INTERVAL) => if lease.is_some_and(|(_, kill)| kill.left().is_zero()) {
+                let ended = skip_late_start(agent).await;
+                agent.send(ended).await;
+                return Ok(None);
+            },
         }
     }
+}
+
+/// Reports that the lease has run out before the start, which is no crash. Returns the guard's last message.
+async fn skip_late_start(agent: &mut AgentChannel) -> GuardMessage {
+    agent.send(GuardMessage::Stopping).await;
+    // An orderly end would vouch for files that an earlier crash may have left.
+    GuardMessage::Ended(Ended { signal: Some(Signal::KILL.as_raw()), ..Ended::default() })
 }
 
 /// Returns whether a signal asks the command to exit.

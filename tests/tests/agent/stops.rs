@@ -1,12 +1,17 @@
 //! Stops, crashes and failed restarts of a command whose files are open: nothing is lost in silence.
 
 use std::fs;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use cairn_tests::Cluster;
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::wait::until;
+use cairn_tests::{Cluster, bins};
 use rustix::process::Signal;
+use serde_json::json;
 
 /// Appends to a log that stays open, unless the file `fail` exists beside the state. Prints the lines that it finds.
 /// It stops writing once the file `idle` exists.
@@ -159,4 +164,17 @@ fn database_without_a_journal_is_not_saved_in_the_middle_of_a_transaction() {
     assert_eq!(cluster.show("n1", "app")["head"], 1);
     database.execute_batch("COMMIT").unwrap();
     assert_eq!(agent.until("saved")["version"], 2);
+}
+
+#[test]
+fn guard_whose_lease_ends_before_the_start_reports_that_and_starts_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut agent, guard) = UnixStream::pair().unwrap();
+    let boot = json!({ "secs": 0, "nanos": 1 });
+    writeln!(agent, "{}", json!({ "until": { "stop": boot, "kill": boot } })).unwrap();
+    let args = ["guard", "--lock", "lock", "--", "touch", "ran"];
+    Command::new(bins::cairn()).args(args).current_dir(&dir).stdin(OwnedFd::from(guard)).status().unwrap();
+    let reports = io::read_to_string(agent).unwrap();
+    assert_eq!(reports.lines().next(), Some(r#"{"command":"stopping"}"#));
+    assert!(!dir.path().join("ran").exists());
 }
