@@ -144,7 +144,8 @@ udp_client_that_sends_before_the_start_reaches_the_container() {
 until_engines_notice_the_fence() {
     eventually exits 1 pgrep -x 'redis-server|postgres'
     eventually sh -c '! docker ps --quiet | grep .'
-    podman ps --all --sync
+    # In cgroup v2 the fence also kills Podman's monitor, which this call may report as an error.
+    podman stop --time 0 db || true
 }
 
 standby_cannot_start_a_second_copy() {
