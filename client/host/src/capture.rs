@@ -136,10 +136,13 @@ impl StateReader {
         self.with_series(move |series| series.inherit(index.as_ref())).await;
     }
 
-    /// Returns whether the state is large, and a command that may need a mirror is about to start on it.
+    /// Returns whether the state is large, and a command that will need pauses is about to start on it.
+    ///
+    /// Another command may close its files, and its users may then rely on tar streams in global storage.
     pub(super) async fn expects_large_cuts(&self) -> bool {
-        let CaptureSetup { state, capture, has_command, has_snapshot, .. } = &self.setup;
-        let may_cut = *has_command && !has_snapshot && matches!(capture, Capture::Auto | Capture::Pause);
+        let CaptureSetup { state, capture, has_command, is_server, has_snapshot, .. } = &self.setup;
+        let expects_pauses = *capture == Capture::Pause || (*capture == Capture::Auto && *is_server);
+        let may_cut = *has_command && !has_snapshot && expects_pauses;
         let Some(source) = state.source().filter(|_| may_cut && lock(&self.known).launched.is_none()) else {
             return false;
         };

@@ -115,6 +115,7 @@ pub async fn run_agent(
         pause_max,
         paused: Arc::clone(&paused),
         has_command: workload.is_visible(),
+        is_server: workload.is_server(),
         has_snapshot: config.settings.live_snapshot,
     };
     let output = InPlace::new(state.path().into(), matches!(config.settings.capture, Capture::Auto | Capture::Pause));

@@ -57,6 +57,11 @@ pub trait Workload {
         false
     }
 
+    /// Returns whether the processes are a service, a unit or containers, which are expected to keep their files open.
+    fn is_server(&self) -> bool {
+        false
+    }
+
     /// Returns the file that names a volume outside the state, once the processes have written to it.
     fn unsaved_volume_file(&self) -> Option<PathBuf> {
         None
@@ -90,6 +95,10 @@ impl Workload for Program {
 
     fn is_visible(&self) -> bool {
         !self.command.is_empty()
+    }
+
+    fn is_server(&self) -> bool {
+        self.slice.is_some() || std::env::var_os(CHECKSUM_VARIABLE).is_some()
     }
 
     fn folder(&self) -> &Path {

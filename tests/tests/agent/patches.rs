@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::files::{self, BLOCK};
@@ -11,6 +12,8 @@ use cairn_tests::{Cluster, mounts, prepared, store};
 use rustix::process::Signal;
 
 const SIZE: u64 = 6 * BLOCK;
+/// A size at which the first version can be an image.
+const LARGE: u64 = 65 * BLOCK;
 
 /// Keeps `$DATA` open, and executes each script that appears at `$ORDER`.
 const SERVER: &str = r#"
@@ -51,16 +54,23 @@ impl App {
         self.home(node).join(if self.is_directory { "state/data" } else { "state" })
     }
 
-    fn agent(&self, node: &str) -> Agent {
-        self.agent_with(node, &["--standby", "--capture", "pause"])
+    fn with_large_directory() -> Self {
+        let app = Self { cluster: prepared::start(2, 0, &[]), is_directory: true };
+        fs::create_dir_all(app.home("n1").join("state")).unwrap();
+        fs::rename(files::random(&app.cluster.scratch(), "data", LARGE, 1), app.data("n1")).unwrap();
+        app
     }
 
-    fn agent_with(&self, node: &str, flags: &[&str]) -> Agent {
+    fn agent(&self, node: &str) -> Agent {
+        Agent::start(self.command(node, &["--standby", "--capture", "pause"]))
+    }
+
+    fn command(&self, node: &str, flags: &[&str]) -> Command {
         let (home, flags) = (self.home(node), [&["--every", "200ms"], flags].concat());
         fs::create_dir_all(&home).unwrap();
         let mut command = self.cluster.command(node, words("app", &home.join("state"), &flags, SERVER));
         command.env("DATA", self.data(node)).env("ORDER", home.join("order"));
-        Agent::start(command)
+        command
     }
 
     /// Lets the command on `node` execute a script.
@@ -135,13 +145,25 @@ fn standby_is_patched_in_place_and_its_takeover_sends_only_changes() {
 }
 
 #[test]
+fn first_version_of_a_large_directory_is_a_tar_stream_by_default() {
+    let app = App::with_large_directory();
+    let mut owner = Agent::start(app.command("n1", &["--lease", "1m"]));
+    owner.until("saved");
+    let stream = app.cluster.cairn("n1", ["load", "app", "--version", "1"]).expect(0).json();
+    let history = app.cluster.cairn("n1", ["history", "app"]).expect(0).json().to_string();
+    assert!(history.contains(stream["digest"].as_str().unwrap()), "{stream} {history}");
+}
+
+#[test]
 fn first_cut_of_a_large_directory_is_a_patch_of_its_first_version() {
-    const LARGE: u64 = 65 * BLOCK;
-    for capture in ["auto", "mount"].into_iter().filter(|capture| *capture == "auto" || mounts::can_use_fuse()) {
-        let app = App { cluster: prepared::start(2, 0, &[]), is_directory: true };
-        fs::create_dir_all(app.home("n1").join("state")).unwrap();
-        fs::rename(files::random(&app.cluster.scratch(), "data", LARGE, 1), app.data("n1")).unwrap();
-        let mut owner = app.agent_with("n1", &["--capture", capture, "--lease", "1m", "--pause-max", "20s"]);
+    for capture in
+        ["auto", "pause", "mount"].into_iter().filter(|capture| *capture != "mount" || mounts::can_use_fuse())
+    {
+        let app = App::with_large_directory();
+        let mut command = app.command("n1", &["--capture", capture, "--lease", "1m", "--pause-max", "20s"]);
+        // The unit of a service sets this variable.
+        command.envs((capture == "auto").then_some(("CAIRN_SERVICE_CHECKSUM", "1")));
+        let mut owner = Agent::start(command);
         owner.until("saved");
         owner.until_output("serving");
         app.change("n1", "printf first >&3");

@@ -41,6 +41,8 @@ pub(crate) struct CaptureSetup {
     pub(crate) paused: Arc<PausedTime>,
     /// Whether the agent runs the application itself.
     pub(crate) has_command: bool,
+    /// Whether the application is expected to keep its files open.
+    pub(crate) is_server: bool,
     /// Whether a command writes the snapshots.
     pub(crate) has_snapshot: bool,
 }

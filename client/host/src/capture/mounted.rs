@@ -100,7 +100,7 @@ impl MountedState {
         self.bypasses.recent()
     }
 
-    /// Returns the total numbers of changes and fsyncs.
+    /// Returns the sum of the numbers of changes and fsyncs.
     pub(crate) fn operations(&self) -> u64 {
         self.tracker.change_count() + self.fsyncs.as_ref().map_or(0, |fsyncs| fsyncs.ticket())
     }
