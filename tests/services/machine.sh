@@ -157,10 +157,17 @@ standby_cannot_start_a_second_copy() {
 }
 
 container_without_the_override_is_removed() {
+    # An unrelated project has the same name.
+    install -D /dev/stdin other/shop/docker-compose.yml <<< \
+        'services: { other: { image: localhost/redis, container_name: other, command: busybox sleep 1d } }'
+    (cd other/shop && docker-compose up -d)
     # The removal may interrupt Compose.
     (cd shop && docker-compose --file docker-compose.yml up -d --no-deps web) || true
     eventually journalctl --unit cairn-run@shop --grep 'without the settings in'
     docker ps --all --quiet --filter volume=shop_data | exits 1 grep .
+    eventually sh -c 'docker ps --quiet --filter label=com.docker.compose.service=web | grep .'
+    docker kill other
+    docker rm other
 }
 
 # An upgrade of its package does this.

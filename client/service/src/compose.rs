@@ -1,7 +1,9 @@
 //! A Compose project. An override file gives its services the slice, the gate and the volumes in the state.
 //!
-//! Compose reads that file by itself, so the user's own `compose up` cannot start a second copy either. `sources` arranges that.
+//! Compose reads that file by itself, so a plain `compose up` in the project's directory starts no second copy. `sources`
+//! arranges that. A call with other files lacks the gate, and `containers` deals with the result.
 
+mod containers;
 mod sources;
 
 use std::collections::BTreeMap;
@@ -173,15 +175,6 @@ impl Project {
         Ok(Generated::gate(self.files.override_path.clone(), &site.slice, &text))
     }
 
-    /// Returns the ids of the project's containers.
-    pub(crate) async fn ids(&self) -> Result<Vec<String>, Report> {
-        self.engine.ids(Some(self.filter())).await
-    }
-
-    fn filter(&self) -> String {
-        format!("label=com.docker.compose.project={}", self.config.name)
-    }
-
     /// Checks that Compose accepts the override, and that a unit would run the same project as the user's shell.
     pub(crate) async fn check(&self, site: &Site) -> Result<(), Report> {
         let text = self.override_file(site).await?.text;
@@ -192,17 +185,7 @@ impl Project {
         if config.clone().like_unit().read().await != config.read().await {
             return Err(Report::invalid("the project depends on variables of this shell", "set them in its .env"));
         }
-        let dir = cairn_client_files::folder_of(&self.files.override_path).display();
-        let here = self.engine.ids(Some(format!("label=com.docker.compose.project.working_dir={dir}"))).await?;
-        let own = self.ids().await?;
-        if here.iter().any(|id| !own.contains(id)) {
-            let message = format!("{dir} has containers under another project name than {}", self.config.name);
-            return Err(Report::invalid(
-                message,
-                "set their name as COMPOSE_PROJECT_NAME in its .env, or remove them",
-            ));
-        }
-        Ok(())
+        self.check_name().await
     }
 
     /// Pulls or builds the missing images, so that a takeover needs neither.
@@ -215,38 +198,6 @@ impl Project {
             }
         }
         Ok(())
-    }
-
-    /// Stops the project's containers that lack the gate, and keeps them from starting at a boot.
-    pub(crate) async fn stop_ungated(&self, site: &Site) -> Result<(), Report> {
-        let all = self.ids().await?;
-        let all = self.engine.inspect(all).await?;
-        let ids: Vec<String> = all.into_iter().filter(|it| !it.is_gated_by(&site.slice)).map(|it| it.id).collect();
-        self.engine.apply(&["update", "--restart=no"], &ids).await?;
-        self.engine.apply(&["stop"], &ids).await
-    }
-
-    /// Fails if the project has a container that lacks the gate and is not among the `known`. It would confirm writes to the
-    /// original volumes, so it is removed. Compose may be about to start it, which a stop would not prevent.
-    pub(crate) async fn remove_ungated(&self, site: &Site, known: &[String]) -> Result<(), Report> {
-        let columns = format!(r#"{{{{.ID}}}} {{{{.Label "com.docker.compose.oneoff"}}}} {{{{.Label "{LABEL}"}}}}"#);
-        let list = self.engine.0.with(["ps", "--all", "--filter", &self.filter(), "--format", &columns]);
-        // An engine that does not reply starts no container either.
-        let list = list.read().await.unwrap_or_default();
-        let ungated =
-            list.lines().filter(|line| !line.ends_with(&site.slice.id)).filter_map(|line| line.split_once(" False"));
-        let ids: Vec<String> = ungated.map(|(id, _)| id.into()).filter(|id| !known.contains(id)).collect();
-        if ids.is_empty() {
-            return Ok(());
-        }
-        self.engine.apply(&["rm", "--force"], &ids).await?;
-        Err(Report::invalid(
-            format!(
-                "Compose has created a container without the settings in {}: removed it",
-                self.files.override_path.display()
-            ),
-            "call Compose in the project's directory, and without --file",
-        ))
     }
 
     /// Starts new containers. The override is written again, because the user may have added a service.

@@ -1,5 +1,6 @@
 //! Docker and Podman, through their command lines.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cairn_client_guard::slice::Slice;
@@ -25,6 +26,7 @@ pub(crate) struct Container {
     pub(crate) id: String,
     name: String,
     image: String,
+    config: Config,
     pub(crate) state: State,
     pub(crate) mounts: Vec<Mount>,
 }
@@ -36,6 +38,12 @@ pub(crate) struct State {
     /// Its first process, or 0.
     pub(crate) pid: i32,
     pub(crate) exit_code: i32,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Config {
+    labels: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -52,6 +60,10 @@ pub(crate) struct Mount {
 impl Container {
     pub(crate) fn name(&self) -> &str {
         self.name.trim_start_matches('/')
+    }
+
+    pub(crate) fn label(&self, key: &str) -> Option<&str> {
+        self.config.labels.as_ref()?.get(key).map(String::as_str)
     }
 
     pub(crate) fn is_gated_by(&self, slice: &Slice) -> bool {
@@ -76,7 +88,10 @@ impl Engine {
 
     /// Returns the ids of all containers that pass a filter of `ps`, including stopped ones.
     pub(crate) async fn ids(&self, filter: Option<String>) -> Result<Vec<String>, Report> {
-        let list = self.0.with(["ps", "--all", "--quiet"]).with(filter.map(|filter| format!("--filter={filter}")));
+        let list = self
+            .0
+            .with(["ps", "--all", "--quiet", "--no-trunc"])
+            .with(filter.map(|filter| format!("--filter={filter}")));
         Ok(list.read().await?.lines().map(Into::into).collect())
     }
 

@@ -47,6 +47,11 @@ pub async fn supervise(args: SuperviseArgs, output: &Output) -> Result<u8, Repor
 async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Result<u8, Report> {
     let slice = &workload.site.slice;
     let begun = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let project = if let Kind::Compose(project) = &workload.kind {
+        Some((project, project.ids_by_name().await?))
+    } else {
+        None
+    };
     workload.start().await?;
     let mut outside = match check_containers(workload).await {
         Ok(outside) => outside,
@@ -57,8 +62,6 @@ async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Resu
         flows::forget(workload, *address).await;
     }
     fs::write(slice.started_file(), "").map_err(Report::io("cannot record the start"))?;
-    let project =
-        if let Kind::Compose(project) = &workload.kind { Some((project, project.ids().await?)) } else { None };
     let mut schedule = Schedule::now(slice);
     loop {
         sleep(POLL_INTERVAL).await;
@@ -66,8 +69,12 @@ async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Resu
         if !is_empty && !schedule.is_due(slice) {
             continue;
         }
-        if let Some((project, known)) = &project {
-            project.remove_ungated(&workload.site, known).await?;
+        if let Some((project, earlier)) = &project
+            && let Err(report) = project.remove_ungated(slice, earlier).await
+        {
+            // The guard kills the remaining containers if this fails.
+            let _ = workload.stop().await;
+            return Err(report);
         }
         match workload.exit_code().await {
             Ok(Some(0)) => return Ok(0),

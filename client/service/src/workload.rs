@@ -110,7 +110,8 @@ impl Workload {
             Kind::Unit(_) => return Ok(()),
             Kind::Container(command) => (&command.engine, command.option("name"), Vec::new()),
             Kind::Compose(project) => {
-                (&project.engine, None, project.check(&self.site).await.and(project.ids().await)?)
+                project.check(&self.site).await?;
+                (&project.engine, None, project.containers().await?.into_iter().map(|it| it.id).collect())
             }
         };
         let (volumes, state) = (self.moved_volumes(), resolved(&self.site.state));
@@ -158,7 +159,7 @@ impl Workload {
         match &self.kind {
             Kind::Unit(unit) => unit.stop().await,
             Kind::Container(_) => Ok(()),
-            Kind::Compose(project) => project.stop_ungated(&self.site).await,
+            Kind::Compose(project) => project.stop_ungated(&self.site.slice).await,
         }
     }
 
