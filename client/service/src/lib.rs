@@ -9,7 +9,7 @@
 //! [slice](cairn_client_guard::slice).
 //!
 //! - [`args`]: the flags; `add`, `remove`: the commands; `checks`: the checks before an installation; `files`: its files;
-//! - `supervise`: one run of a `workload`, which is a `unit`, a [`run_command`] or a `compose` project;
+//! - `supervise`: one run of a `workload`, which is a `unit`, a [`run_command`] or a `compose` project with its [`env_file`];
 //! - `engine`: Docker and Podman; `volumes`: moves named volumes into the state; `mounts`: checks what containers write to;
 //! - `flows`: leads UDP clients to a new container; `tool`: runs other programs.
 
@@ -18,6 +18,7 @@ pub mod args;
 mod checks;
 mod compose;
 mod engine;
+pub mod env_file;
 mod files;
 mod flows;
 mod mounts;

@@ -9,7 +9,8 @@
 //! - [`toc`]: a copy's block table; [`journal`]: small copies; [`stack`]: patches; [`commit_log`]: its records;
 //! - [`snapshot`], [`backup`]: the replicated state; [`log`]: the Raft log on disk;
 //! - [`names`]: names and ids; [`config`]: a node's configuration; [`identity`]: its `node.toml`;
-//! - [`values`]: sizes, durations, times, addresses, paths and secrets; [`run_command`]: the command of a container;
+//! - [`values`]: sizes, durations, times, addresses, paths and secrets;
+//! - [`run_command`]: the command of a container; [`env_file`]: the variables of a Compose project;
 //! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
 //! - [`status`]: the status file of a failover agent; [`fanotify`]: the events below its mount; [`proc`]: other processes;
 //! - [`sqlite`]: the rollback journal and the write-ahead log of a database;
@@ -30,6 +31,7 @@ pub mod calls;
 pub mod commit_log;
 pub mod config;
 mod crc;
+pub mod env_file;
 pub mod fanotify;
 pub mod frames;
 pub mod identity;
@@ -75,7 +77,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 25] = [
+pub const TARGETS: [Target; 26] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -101,6 +103,7 @@ pub const TARGETS: [Target; 25] = [
     Target { name: "proc", run: proc::run, seeds: proc::seeds },
     Target { name: "commit_log", run: commit_log::run, seeds: commit_log::seeds },
     Target { name: "run_command", run: run_command::run, seeds: run_command::seeds },
+    Target { name: "env_file", run: env_file::run, seeds: env_file::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.

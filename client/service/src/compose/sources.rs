@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use cairn_client_terminal::report::Report;
 
+use crate::env_file;
 use crate::files::{self, Generated, MARKER};
 
 /// The files that Compose searches for.
@@ -25,15 +26,6 @@ pub(super) struct Sources {
     variables: String,
 }
 
-/// Returns the values that `.env` assigns to a variable, the last one first.
-fn values<'a>(variables: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
-    variables.trim_start_matches('\u{feff}').lines().rev().filter_map(move |line| {
-        let rest = line.trim_start().trim_start_matches("export ").trim_start().strip_prefix(key)?;
-        let value = rest.trim_start().strip_prefix(['=', ':'])?.split(" #").next()?;
-        Some(value.trim().trim_matches(['"', '\'']))
-    })
-}
-
 impl Sources {
     pub(super) fn find(dir: &Path) -> Result<Self, Report> {
         let variables = match fs::read(dir.join(".env")) {
@@ -44,7 +36,7 @@ impl Sources {
         };
         let override_of = |name: &str| name.replace(".y", ".override.y");
         let mut own = LISTED_OVERRIDE.to_owned();
-        let users: Vec<String> = if let Some(list) = values(&variables, LIST).next().filter(|it| !it.is_empty()) {
+        let users: Vec<String> = if let Some(list) = env_file::value(&variables, LIST).filter(|it| !it.is_empty()) {
             list.split(':').filter(|name| *name != LISTED_OVERRIDE).map(Into::into).collect()
         } else {
             let main = FILES.into_iter().find(|name| dir.join(name).is_file()).ok_or_else(|| {
@@ -60,7 +52,7 @@ impl Sources {
         // The first file decides the project's directory.
         let is_plain = users.first().is_some_and(|main| dir.join(main).parent() == Some(dir))
             && users.iter().all(|name| dir.join(name).is_file() && !name.contains(['\'', '$']))
-            && values(&variables, "COMPOSE_PATH_SEPARATOR").next().is_none_or(|it| it == ":");
+            && env_file::value(&variables, "COMPOSE_PATH_SEPARATOR").is_none_or(|it| it == ":");
         if own == LISTED_OVERRIDE && !is_plain {
             let hint =
                 "list existing files, separated by colons and without variables, beginning with one beside .env";
@@ -78,7 +70,7 @@ impl Sources {
     }
 
     pub(super) fn variable(&self, key: &str) -> Option<&str> {
-        values(&self.variables, key).next()
+        env_file::value(&self.variables, key)
     }
 
     /// Returns the lines that `.env` lacks, if any.
