@@ -156,18 +156,29 @@ standby_cannot_start_a_second_copy() {
     exits 1 pgrep -x 'redis-server|postgres'
 }
 
+# The database stays down: until its stop, it would reply to the client at this machine's own address.
+standby_stops_a_project_without_the_override() {
+    # Compose 1 would carry the volumes of the former containers over.
+    (cd shop && docker-compose down && docker-compose --file docker-compose.yml up -d --no-deps web)
+    eventually journalctl --unit cairn-run@shop --grep 'stopping a second copy'
+    eventually sh -c '! docker ps --quiet | grep .'
+}
+
 container_without_the_override_is_removed() {
     # An unrelated project has the same name.
     install -D /dev/stdin other/shop/docker-compose.yml <<< \
         'services: { other: { image: localhost/redis, container_name: other, command: busybox sleep 1d } }'
     (cd other/shop && docker-compose up -d)
+    # So has another file in the same directory.
+    sed s/other/beside/g other/shop/docker-compose.yml > shop/beside.yml
+    (cd shop && docker-compose --file beside.yml up -d)
     # The removal may interrupt Compose.
     (cd shop && docker-compose --file docker-compose.yml up -d --no-deps web) || true
     eventually journalctl --unit cairn-run@shop --grep 'without the settings in'
     docker ps --all --quiet --filter volume=shop_data | exits 1 grep .
     eventually sh -c 'docker ps --quiet --filter label=com.docker.compose.service=web | grep .'
-    docker kill other
-    docker rm other
+    docker kill other beside
+    docker rm other beside
 }
 
 # An upgrade of its package does this.

@@ -49,13 +49,18 @@ pub struct StatePath {
 }
 
 impl StatePath {
+    /// Returns the absolute path that [`StatePath::open`] uses.
+    pub fn absolute(given: &Path) -> io::Result<PathBuf> {
+        std::path::absolute(around_working_dir(given).as_deref().unwrap_or(given))
+    }
+
     /// Checks that the parent directory exists and that the path can be saved and replaced. A path with a trailing
     /// slash is a directory, and is created if it is missing.
     pub fn open(given: &Path) -> Result<Self, Report> {
         let failed = |doing: &str, path: &Path, error: &io::Error, hint: &str| {
             Report::from(Fault::from(FileFault::new(doing, path, error).hint(hint)))
         };
-        let path = std::path::absolute(around_working_dir(given).as_deref().unwrap_or(given))
+        let path = Self::absolute(given)
             .map_err(|error| failed("use", given, &error, "specify the path of a file or directory"))?;
         // Strip a trailing slash: it would make lookups follow a symlink, and sibling names are derived from the
         // path.

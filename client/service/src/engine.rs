@@ -1,7 +1,7 @@
 //! Docker and Podman, through their command lines.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cairn_client_guard::slice::Slice;
 use cairn_client_terminal::report::Report;
@@ -64,6 +64,11 @@ impl Container {
 
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.config.labels.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Returns whether it has the gate of any agent.
+    pub(crate) fn has_gate(&self) -> bool {
+        self.mounts.iter().any(|mount| mount.destination == Path::new(GATE_TARGET))
     }
 
     pub(crate) fn is_gated_by(&self, slice: &Slice) -> bool {

@@ -11,9 +11,10 @@
 //! - [`args`]: the flags; `add`, `remove`: the commands; `checks`: the checks before an installation; `files`: its files;
 //! - `supervise`: one run of a `workload`, which is a `unit`, a [`run_command`] or a `compose` project with its [`env_file`];
 //! - `engine`: Docker and Podman; `volumes`: moves named volumes into the state; `mounts`: checks what containers write to;
-//! - `flows`: leads UDP clients to a new container; `tool`: runs other programs.
+//! - `agent`: checks around `cairn run`; `flows`: leads UDP clients to a new container; `tool`: runs other programs.
 
 mod add;
+mod agent;
 pub mod args;
 mod checks;
 mod compose;
@@ -30,11 +31,11 @@ mod unit;
 mod volumes;
 mod workload;
 
-use cairn_client_host::args::RunArgs;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
 
+pub use agent::run_agent;
 use args::ServiceCommand;
 pub use supervise::supervise;
 
@@ -45,9 +46,4 @@ pub async fn run(globals: &Globals, command: ServiceCommand, output: &Output) ->
         ServiceCommand::Rm { name } => remove::run(&name, output).await?,
     }
     Ok(0)
-}
-
-/// Checks the command of `cairn run --container`, before the name is claimed.
-pub fn check_container(args: &RunArgs) -> Result<(), Report> {
-    if args.program.container { run_command::RunCommand::parse(&args.program.command).map(drop) } else { Ok(()) }
 }

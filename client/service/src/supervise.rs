@@ -70,7 +70,7 @@ async fn run(workload: &Workload, addresses: &[IpAddr], output: &Output) -> Resu
             continue;
         }
         if let Some((project, earlier)) = &project
-            && let Err(report) = project.remove_ungated(slice, earlier).await
+            && let Err(report) = project.remove_ungated(earlier).await
         {
             // The guard kills the remaining containers if this fails.
             let _ = workload.stop().await;

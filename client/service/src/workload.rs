@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_client_terminal::report::Report;
 
 use crate::compose::Project;
-use crate::engine::{Container, Engine, GATE_TARGET};
+use crate::engine::{Container, Engine};
 use crate::files::{Generated, OTHER_SERVICE};
 use crate::mounts::overlaps_state;
 use crate::run_command::RunCommand;
@@ -128,7 +128,7 @@ impl Workload {
             return Ok(());
         };
         let (engine, name) = (engine.0.program.display(), rival.name());
-        if rival.mounts.iter().any(|mount| mount.destination == Path::new(GATE_TARGET)) {
+        if rival.has_gate() {
             return Err(Report::invalid(format!("the container {name} belongs to another service"), OTHER_SERVICE));
         }
         Err(Report::invalid(

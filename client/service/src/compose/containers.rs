@@ -61,16 +61,16 @@ impl Project {
     }
 
     /// Returns the containers of services that lack the gate. A failure is only logged, because a restart would not help.
-    pub(crate) async fn ungated_services(&self, slice: &Slice) -> Vec<Container> {
+    pub(crate) async fn ungated_services(&self) -> Vec<Container> {
         let warn = |report: &Report| tracing::warn!("cannot check the project's containers: {}", report.message);
         let all = self.containers().await.inspect_err(warn).unwrap_or_default();
-        all.into_iter().filter(|it| !it.is_gated_by(slice) && it.label(ONE_OFF_LABEL) != Some("True")).collect()
+        all.into_iter().filter(|it| !it.has_gate() && it.label(ONE_OFF_LABEL) != Some("True")).collect()
     }
 
     /// Fails if a service lacks the gate, unless its container is stopped and among the `earlier` ones. That container is
     /// removed, because Compose may be about to start it.
-    pub(crate) async fn remove_ungated(&self, slice: &Slice, earlier: &[String]) -> Result<(), Report> {
-        let mut ungated = self.ungated_services(slice).await;
+    pub(crate) async fn remove_ungated(&self, earlier: &[String]) -> Result<(), Report> {
+        let mut ungated = self.ungated_services().await;
         ungated.retain(|container| container.state.running || !earlier.contains(&container.id));
         if ungated.is_empty() {
             return Ok(());

@@ -197,10 +197,7 @@ async fn run_command(
         Command::Claim(args) => claim::run(&client, args, output).await,
         Command::Renew(args) => renew::run(&client, args, output).await,
         Command::Release(args) => release::run(&client, args, output).await,
-        Command::Run(args) => {
-            cairn_client_service::check_container(&args)?;
-            cairn_client_host::run(&globals, *args).await
-        }
+        Command::Run(args) => cairn_client_service::run_agent(&globals, *args).await,
         Command::Service { command } => cairn_client_service::run(&globals, command, output).await,
         Command::Supervise(args) => Box::pin(cairn_client_service::supervise(args, output)).await,
         Command::Apps(args) => apps::run(&client, args, output).await,
