@@ -159,9 +159,15 @@ standby_cannot_start_a_second_copy() {
 # The database stays down: until its stop, it would reply to the client at this machine's own address.
 standby_stops_a_project_without_the_override() {
     # Compose 1 would carry the volumes of the former containers over.
-    (cd shop && docker-compose down && docker-compose --file docker-compose.yml up -d --no-deps web)
+    cd shop && docker-compose down
+    docker-compose --file docker-compose.yml run -d --name task --no-deps web
+    # The agent has not read this service, so it knows the container only by its file.
+    echo 'services: { new: { image: localhost/redis, command: busybox sleep 1d, stop_signal: KILL } }' > new.yml
+    docker-compose --file docker-compose.yml --file new.yml up -d --no-deps web new
     eventually journalctl --unit cairn-run@shop --grep 'stopping a second copy'
-    eventually sh -c '! docker ps --quiet | grep .'
+    eventually sh -c '! docker ps --format "{{.Names}}" | grep -vx task'
+    docker kill task
+    docker rm task shop_new_1
 }
 
 container_without_the_override_is_removed() {

@@ -46,11 +46,11 @@ async fn stop_second_copies(dir: &Path, slice: &Slice) -> Infallible {
         if project.is_none() {
             project = Project::read(dir).await.inspect_err(warn).ok();
         }
-        if let Some(project) = &project
-            && let Some(container) = project.ungated_services().await.iter().find(|it| it.state.running)
-        {
+        let Some(project) = &project else { continue };
+        let ungated = project.ungated_services().await;
+        if let Some(container) = ungated.iter().find(|it| it.state.running) {
             tracing::warn!("stopping a second copy: {} was started without Cairn's override", container.name());
-            project.stop_ungated(slice).await.unwrap_or_else(|report| warn(&report));
+            project.keep_stopped(&ungated).await.unwrap_or_else(|report| warn(&report));
         }
     }
 }

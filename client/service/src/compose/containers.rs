@@ -52,10 +52,14 @@ impl Project {
         Err(Report::invalid(message, "set their name as COMPOSE_PROJECT_NAME in its .env, or remove them"))
     }
 
-    /// Stops the containers that lack the gate, and keeps them from starting at a boot.
+    /// Stops the containers that lack the gate of this slice.
     pub(crate) async fn stop_ungated(&self, slice: &Slice) -> Result<(), Report> {
-        let all = self.containers().await?;
-        let ids: Vec<String> = all.into_iter().filter(|it| !it.is_gated_by(slice)).map(|it| it.id).collect();
+        self.keep_stopped(self.containers().await?.iter().filter(|it| !it.is_gated_by(slice))).await
+    }
+
+    /// Stops containers, and keeps them from starting at a boot.
+    pub(crate) async fn keep_stopped(&self, containers: impl IntoIterator<Item = &Container>) -> Result<(), Report> {
+        let ids: Vec<String> = containers.into_iter().map(|it| it.id.clone()).collect();
         self.engine.apply(&["update", "--restart=no"], &ids).await?;
         self.engine.apply(&["stop"], &ids).await
     }
