@@ -72,6 +72,14 @@ add() {
     esac
 }
 
+unit_that_would_bypass_the_override_is_refused() {
+    printf '%s\n' '[Service]' "WorkingDirectory=$PWD/shop" 'ExecStart=docker-compose -f docker-compose.yml up' \
+        '[Install]' 'WantedBy=multi-user.target' > /etc/systemd/system/shop.service
+    systemctl enable shop
+    exits 2 add shop |& grep "systemctl disable --now 'shop.service'"
+    systemctl disable --now shop
+}
+
 mistakes_are_refused_with_a_remedy() {
     exits 2 add docker |& grep 'docker stop db && docker rm db'
     exits 2 cairn service add x --state /var/lib/postgresql --unit postgresql |& grep 'name one of them: postgresql@'

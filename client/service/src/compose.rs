@@ -1,10 +1,12 @@
 //! A Compose project. An override file gives its services the slice, the gate and the volumes in the state.
 //!
 //! Compose reads that file by itself, so a plain `compose up` in the project's directory starts no second copy. `sources`
-//! arranges that. A call with other files lacks the gate, and `containers` deals with the result.
+//! arranges that. A call with other files lacks the gate: `starters` refuses a unit that makes one, and `containers` deals with
+//! the result of any other.
 
 mod containers;
 mod sources;
+mod starters;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -185,6 +187,7 @@ impl Project {
         if config.clone().like_unit().read().await != config.read().await {
             return Err(Report::invalid("the project depends on variables of this shell", "set them in its .env"));
         }
+        self.check_starters().await?;
         self.check_name().await
     }
 

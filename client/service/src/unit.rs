@@ -1,7 +1,5 @@
 //! A unit of systemd: an agent's own, or one that an agent runs.
 
-use std::collections::BTreeMap;
-
 use cairn_client_guard::slice::Slice;
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
@@ -47,9 +45,15 @@ impl Unit {
     }
 
     pub(crate) async fn show<const N: usize>(&self, keys: [&str; N]) -> Result<[String; N], Report> {
-        let text = systemctl("show").with(["--property", &keys.join(","), "--", &self.0]).read().await?;
-        let found: BTreeMap<_, _> = text.lines().filter_map(|line| line.split_once('=')).collect();
-        Ok(keys.map(|key| found.get(key).copied().unwrap_or_default().into()))
+        Ok(self.show_each(keys).await?.pop().unwrap_or([const { String::new() }; N]))
+    }
+
+    /// Returns the properties of each loaded unit that matches this name. The values of a repeated key are joined.
+    pub(crate) async fn show_each<const N: usize>(&self, keys: [&str; N]) -> Result<Vec<[String; N]>, Report> {
+        let text = systemctl("show").with(["--all", "--property", &keys.join(","), "--", &self.0]).read().await?;
+        let value =
+            |unit: &str, key| unit.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('=')).collect();
+        Ok(text.split("\n\n").map(|unit| keys.map(|key| value(unit, key))).collect())
     }
 
     /// Returns a warning if other units cannot work while this one is stopped.

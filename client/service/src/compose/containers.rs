@@ -1,6 +1,6 @@
 //! Finds a project's containers, and ends those that lack the gate. They would confirm writes to the original volumes.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_client_guard::slice::Slice;
 use cairn_client_terminal::report::Report;
@@ -22,6 +22,11 @@ impl Project {
         cairn_client_files::folder_of(&self.files.override_path)
     }
 
+    /// Returns the real paths of the user's files.
+    pub(super) fn own_files(&self) -> Vec<PathBuf> {
+        self.files.users.iter().map(|name| resolved(&self.dir().join(name))).collect()
+    }
+
     /// Returns the ids of the containers of all projects with this name, such as `a/docker` and `b/docker`.
     pub(crate) async fn ids_by_name(&self) -> Result<Vec<String>, Report> {
         self.engine.ids(Some(format!("label={PROJECT_LABEL}={}", self.config.name))).await
@@ -29,7 +34,7 @@ impl Project {
 
     /// Returns the containers that come from this project's files, or that Compose counts as one of its services.
     pub(crate) async fn containers(&self) -> Result<Vec<Container>, Report> {
-        let own_files: Vec<_> = self.files.users.iter().map(|name| resolved(&self.dir().join(name))).collect();
+        let own_files = self.own_files();
         let mut containers = self.engine.inspect(self.ids_by_name().await?).await?;
         containers.retain(|container| {
             let [service, dir, files] =
