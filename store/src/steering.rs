@@ -61,7 +61,12 @@ pub struct Retention {
 impl Retention {
     /// Returns the versions to keep, the most valuable first. A version may appear more than once.
     pub fn kept(&self, segment: &Segment) -> Vec<Version> {
-        let newest_first = || segment.versions.iter().rev().map(|(version, record)| (*version, record.created));
+        self.kept_of(segment.versions.iter().rev().map(|(version, record)| (*version, record.created)))
+    }
+
+    /// Like [`Retention::kept`], for any versions with their times. The newest must come first.
+    pub fn kept_of(&self, versions: impl Iterator<Item = (Version, WallTime)> + Clone) -> Vec<Version> {
+        let newest_first = || versions.clone();
         let last_of_each = |period_ms: u64, count: u32| {
             let mut periods = BTreeSet::new();
             let last = newest_first().filter(move |(_, created)| periods.insert(created.0 / period_ms));
