@@ -128,7 +128,8 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
 
 /// Returns the sources of the libraries and programs whose imports are checked for circles.
 fn layered() -> impl Iterator<Item = String> {
-    let others = ["store/src", "client/src", "client/src/bin/cairn", "node/src", "node/src/bin/cairnd"];
+    let others =
+        ["store/src", "client/src", "client/src/bin/cairn", "node/history/src", "node/src", "node/src/bin/cairnd"];
     others.map(str::to_owned).into_iter().chain(CLIENT_PARTS.map(|part| format!("client/{part}/src")))
 }
 
@@ -459,7 +460,9 @@ fn nothing_is_unsafe_or_unfinished() {
 #[test]
 fn source_files_are_small_and_have_a_module_comment() {
     let crates = EDGES.iter().map(|(name, _)| folder(name)).filter(|dir| dir.join("src").exists());
-    for dir in crates.chain(CLIENT_PARTS.map(|part| folder("client").join(part))) {
+    for dir in
+        crates.chain(CLIENT_PARTS.map(|part| folder("client").join(part))).chain([folder("node").join("history")])
+    {
         for path in sources(&dir.join("src")).into_iter().filter(|path| !is_test(path)) {
             let text = fs::read_to_string(&path).unwrap();
             let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines().count();

@@ -1,0 +1,51 @@
+//! The errors of all operations.
+
+use std::io;
+
+use cairn_store::segment::Version;
+
+use crate::format::flaw::Flaw;
+
+/// A failed operation on a history.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A request to the store failed. A write may still take effect, and the operation can be repeated.
+    #[error("{0}")]
+    Store(String),
+    /// The local bytes of a version cannot be read or encoded.
+    #[error("local error: {0}")]
+    Local(#[from] io::Error),
+    /// An object or the head is unusable.
+    #[error("{key} {flaw}")]
+    Unreadable {
+        /// Its key in the store.
+        key: String,
+        /// The reason.
+        flaw: Flaw,
+    },
+    /// No path leads to a version.
+    #[error("version {version} cannot be restored: {why}")]
+    Broken {
+        /// The version.
+        version: Version,
+        /// The first fault on its paths.
+        why: String,
+        /// The newest earlier version whose path has no known fault.
+        intact: Option<Version>,
+    },
+    /// The history does not have the chosen version.
+    #[error("the history has no such version")]
+    NoVersion,
+    /// A new writer has dropped the unconfirmed version that was being read. A new restore finds its replacement.
+    #[error("another writer has replaced version {0} while it was being read")]
+    Superseded(Version),
+    /// Another writer has replaced the head.
+    #[error("another writer has taken the history")]
+    Taken,
+    /// An upload would go back, or give one number to two contents.
+    #[error("version {0} does not continue the history, which has reached version {1}")]
+    NotNext(Version, Version),
+    /// The store cannot keep two writers apart.
+    #[error("the store ignores the condition of a write")]
+    Unconditional,
+}

@@ -1,0 +1,63 @@
+//! The only mutable object of a history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_store::id::{ClusterId, SegmentId};
+use cairn_store::segment::{Epoch, Version};
+use cairn_store::steering::Retention;
+use serde::{Deserialize, Serialize};
+
+use super::flaw::Flaw;
+use super::step::{Step, end_of};
+
+/// The writer of a history, and the newest version that it has confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Head {
+    /// The writer's number: 1, 2, 3…
+    pub writer: u32,
+    /// A random text by which the writer recognises its head after a lost reply. Two rivals try the same number.
+    pub token: String,
+    /// The last version of each earlier writer that may still have objects.
+    pub ends: BTreeMap<u32, Version>,
+    /// The path to the confirmed version. Empty before the first.
+    pub path: Vec<Step>,
+    /// The versions that never expire.
+    pub pins: BTreeSet<Version>,
+    /// The part that the writer's caller chooses.
+    pub terms: Terms,
+}
+
+/// The owner of a history, and the versions that it keeps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Terms {
+    /// The writer's cluster.
+    pub cluster: ClusterId,
+    /// The segment.
+    pub segment: SegmentId,
+    /// The segment's epoch.
+    pub epoch: Epoch,
+    /// The versions to keep beside the newest.
+    pub retention: Retention,
+}
+
+impl Head {
+    /// Decodes the content of a head.
+    pub fn decode(content: &[u8]) -> Result<Self, Flaw> {
+        let head: Self = serde_json::from_slice(content).map_err(|_| Flaw::Damaged("its JSON is invalid"))?;
+        let follow = |at, step: &Step| (step.from == at && head.is_live(step)).then_some(step.to);
+        head.path.iter().try_fold(Version::NONE, follow).ok_or(Flaw::Damaged("its path has a gap"))?;
+        Ok(head)
+    }
+
+    /// Returns the confirmed version, or [`Version::NONE`].
+    pub fn confirmed(&self) -> Version {
+        end_of(&self.path)
+    }
+
+    /// Returns whether a step belongs to the history, as opposed to a late upload of a replaced writer.
+    pub(crate) fn is_live(&self, step: &Step) -> bool {
+        step.writer == self.writer || self.ends.get(&step.writer).is_some_and(|end| step.to <= *end)
+    }
+}

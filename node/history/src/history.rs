@@ -1,0 +1,135 @@
+//! The place of one name in the store: its keys, its head and its listing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
+use cairn_store::time::WallTime;
+use futures::TryStreamExt;
+
+use crate::error::Error;
+use crate::format::envelope::{FRAME_BYTES, open_small, seal_small, size_max};
+use crate::format::flaw::Flaw;
+use crate::format::head::Head;
+use crate::format::secrets::Secrets;
+use crate::format::step::Step;
+use crate::host::{Host, Tag};
+use crate::plan::{self, Listing, Routes};
+
+const HEAD: &str = "head";
+const PROBE: &str = "probe";
+/// Maximum number of objects of one name: three months of one upload a second.
+const OBJECTS_MAX: usize = 1 << 23;
+
+/// A handle to the history of one name.
+#[derive(Clone)]
+pub struct History {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) secrets: Secrets,
+    folder: String,
+}
+
+/// A head as it was read. Two values are equal only if no write came between them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Its content.
+    pub head: Head,
+    pub(crate) tag: Tag,
+}
+
+impl History {
+    /// Creates the handle, without a request.
+    pub fn new(host: Arc<dyn Host>, secrets: Secrets, name: &Name) -> Self {
+        // No name has this character, so no name's directory is inside another's.
+        Self { host, secrets, folder: format!("names/{}", name.as_str().replace('/', "=")) }
+    }
+
+    /// Reads the head. Returns `None` only if the name has no objects either.
+    pub async fn head(&self) -> Result<Option<Found>, Error> {
+        match self.read_head().await? {
+            None => Ok(self.survey().await?.map(|(found, _)| found)),
+            found => Ok(found),
+        }
+    }
+
+    /// Returns the versions that have a path, oldest first, with their commit times.
+    pub async fn versions(&self) -> Result<Vec<(Version, WallTime)>, Error> {
+        let Some((found, listing)) = self.survey().await? else { return Ok(Vec::new()) };
+        Ok(Routes::new(&plan::live(&found.head, &listing)).ends().map(|step| (step.to, step.time)).collect())
+    }
+
+    /// Checks that the store refuses a write whose condition fails. Several machines may probe concurrently.
+    pub async fn probe(&self) -> Result<(), Error> {
+        let key = self.key(PROBE);
+        let write = |tag| self.host.replace(&key, tag, Bytes::copy_from_slice(&self.host.random()));
+        write(None).await?;
+        let found = self.host.read_tagged(&key, FRAME_BYTES as u64).await?;
+        let (_, tag) = found.ok_or_else(|| self.unreadable(PROBE, Flaw::Missing))?;
+        // The tag is stale after this write, whether it succeeds or another one was faster.
+        write(Some(&tag)).await?;
+        match write(Some(&tag)).await?.or(write(None).await?) {
+            Some(_) => Err(Error::Unconditional),
+            None => Ok(()),
+        }
+    }
+
+    /// Lists all objects, and then reads the head, which therefore knows each of their writers.
+    pub(crate) async fn survey(&self) -> Result<Option<(Found, Listing)>, Error> {
+        let listing = self.list("").await?;
+        match self.read_head().await? {
+            None if !listing.is_empty() => Err(self.lost_head()),
+            found => Ok(found.map(|found| (found, listing))),
+        }
+    }
+
+    /// Returns the path to the newest version. Lists only the objects after the confirmed one.
+    pub(crate) async fn newest_path(&self, head: &Head) -> Result<Vec<Step>, Error> {
+        let listing = self.list(&Step::prefix(head.writer, head.confirmed().next())).await?;
+        Ok(plan::newest_path(head, &plan::live(head, &listing)))
+    }
+
+    /// Lists the steps whose names sort after `after`. Ignores objects that are no steps.
+    pub(crate) async fn list(&self, after: &str) -> Result<Listing, Error> {
+        let prefix = self.key("");
+        let after = if after.is_empty() { String::new() } else { self.key(after) };
+        let mut entries = self.host.list(&self.folder, &after);
+        let mut listing = Listing::new();
+        while let Some(entry) = entries.try_next().await? {
+            let step = entry.key.strip_prefix(&prefix).and_then(|name| Step::parse(name, entry.size));
+            listing.extend(step.map(|step| (step, entry.modified)));
+            if listing.len() > OBJECTS_MAX {
+                return Err(Error::Store(format!("{prefix} has more than {OBJECTS_MAX} objects")));
+            }
+        }
+        Ok(listing)
+    }
+
+    pub(crate) async fn read_head(&self) -> Result<Option<Found>, Error> {
+        let key = self.key(HEAD);
+        let Some((object, tag)) = self.host.read_tagged(&key, size_max(FRAME_BYTES as u64)).await? else {
+            return Ok(None);
+        };
+        let head = open_small(&self.secrets, &key, &object).and_then(|content| Head::decode(&content));
+        Ok(Some(Found { head: head.map_err(|flaw| self.unreadable(HEAD, flaw))?, tag }))
+    }
+
+    /// Replaces the head once. The salt gives each write a new tag, even where tags are hashes of the content.
+    pub(crate) async fn replace_head(&self, head: &Head, tag: Option<&Tag>) -> Result<Option<Tag>, Error> {
+        let key = self.key(HEAD);
+        let content = serde_json::to_vec(head).map_err(std::io::Error::other)?;
+        self.host.replace(&key, tag, seal_small(&self.secrets, &key, self.host.random(), &content)?.into()).await
+    }
+
+    pub(crate) fn key(&self, name: impl std::fmt::Display) -> String {
+        format!("{}/{name}", self.folder)
+    }
+
+    pub(crate) fn unreadable(&self, name: impl std::fmt::Display, flaw: Flaw) -> Error {
+        Error::Unreadable { key: self.key(name), flaw }
+    }
+
+    pub(crate) fn lost_head(&self) -> Error {
+        self.unreadable(HEAD, Flaw::Missing)
+    }
+}

@@ -1,0 +1,71 @@
+//! The interface to the object store, to threads and to randomness.
+
+use std::io;
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cairn_store::time::WallTime;
+use futures::channel::oneshot;
+use futures::stream::BoxStream;
+
+use crate::error::Error;
+
+/// The store's name for one content of an object, such as its ETag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tag(pub String);
+
+/// An entry of a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Key of the object.
+    pub key: String,
+    /// Size in bytes.
+    pub size: u64,
+    /// Time of its upload, by the store's clock.
+    pub modified: WallTime,
+}
+
+/// The outside world of a history. Each call ends within a time-out, and a failed write may take effect at any later time.
+#[async_trait]
+pub trait Host: Send + Sync {
+    /// Reads a whole object of at most `bytes_max` bytes. `None` if the store says that it does not exist.
+    async fn read_tagged(&self, key: &str, bytes_max: u64) -> Result<Option<(Bytes, Tag)>, Error>;
+
+    /// Replaces the object that has this tag, or creates one for `None`. Returns `None` if that condition fails.
+    async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, Error>;
+
+    /// Atomically creates an object of at most `size_max` bytes. No key is used twice.
+    async fn put(&self, key: &str, size_max: u64, pieces: BoxStream<'_, Result<Bytes, Error>>) -> Result<(), Error>;
+
+    /// Reads a range of an object. `None` if the object is missing, or ends earlier.
+    async fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, Error>;
+
+    /// Lists the objects in a directory whose keys sort after `after`, in any order.
+    fn list<'a>(&'a self, folder: &'a str, after: &'a str) -> BoxStream<'a, Result<Listed, Error>>;
+
+    /// Deletes an object if it exists.
+    async fn delete(&self, key: &str) -> Result<(), Error>;
+
+    /// Returns unpredictable bytes. The encryption is broken if they repeat.
+    fn random(&self) -> [u8; 32];
+
+    /// Starts work that computes or reads a disk.
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
+}
+
+impl dyn Host {
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (sender, result) = oneshot::channel();
+        // The caller may have been cancelled.
+        self.spawn_blocking(Box::new(move || drop(sender.send(work()))));
+        result.await.map_err(|_| io::Error::other("the blocking work ended without a result"))
+    }
+
+    pub(crate) fn random_number(&self) -> u64 {
+        self.random().first_chunk().copied().map_or(0, u64::from_le_bytes)
+    }
+}

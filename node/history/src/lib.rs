@@ -1,0 +1,45 @@
+//! The history of one name in an object store: a base, the patches after it, and one mutable *head*.
+//!
+//! ```text
+//! version  1          2      3   …   33     34
+//!          base ────► · ───► · … ──► · ───► ·      one object for each upload
+//!            └───────── span ────────┘             and one for every 32, so that a restore needs few
+//! ```
+//!
+//! A *path* is a base and the patches that lead from it to a version. One [`Writer`] at a time extends the newest path:
+//!
+//! 1. **Take.** It reads the head, lists the patches that continue it, and replaces the head with the next writer number.
+//!    Later objects of the former writer are *dead*: nothing reads them, and a sweep deletes them.
+//! 2. **Append.** An upload is one new object. A successor finds it, but it is not yet acknowledged.
+//! 3. **Confirm.** It replaces the head, on the condition that no other writer has. Only that acknowledges a version.
+//! 4. **Sweep.** It lists, then confirms, and then deletes listed objects. The confirmation proves that no successor had
+//!    written any of them.
+//!
+//! No step depends on a clock. The caller decides whether it may take a head.
+//!
+//! - [`mod@format`]: the stored bytes, which `FORMAT.md` specifies; [`host`]: all IO;
+//! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
+//! - `history`: one name's head and listing; `upload`, `download`: one object;
+//! - `writer`, `restore`, `verify`: the operations.
+
+mod changes;
+mod download;
+mod error;
+pub mod format;
+mod history;
+pub mod host;
+mod plan;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod upload;
+mod verify;
+mod writer;
+
+pub use changes::{Parent, Snapshot};
+pub use error::Error;
+pub use history::{Found, History};
+pub use plan::Choice;
+pub use restore::Restore;
+pub use verify::{Verified, verify};
+pub use writer::Writer;

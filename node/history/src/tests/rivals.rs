@@ -1,0 +1,161 @@
+//! Two machines take one history from each other without any lease, on a faulty store, and are killed at any request.
+//!
+//! Each state lists the ids of all its versions, so it shows its whole ancestry. A checker copies the store at random
+//! moments. All versions in the copy must have one ancestry, which includes every confirmed version.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+
+use cairn_store::segment::Version;
+use cairn_store::steering::Retention;
+use futures::executor::block_on;
+use futures::future::{FutureExt, join, select, select_all};
+
+use super::machine::{history, load, snapshot, terms};
+use super::memory::Memory;
+use crate::host::Host;
+use crate::{Choice, Error, Parent, Snapshot, Writer};
+
+const ID_BYTES: usize = 8;
+const KEEP_EVERY: u64 = 10;
+const LIVES: usize = 8;
+
+#[derive(Default)]
+struct World {
+    store: Memory,
+    /// The longest state that was confirmed.
+    confirmed: RefCell<Vec<u8>>,
+    /// The confirmed versions that retention must keep.
+    kept: RefCell<BTreeSet<Version>>,
+}
+
+/// One writer's versions, whose uploads have succeeded.
+type Uploaded = RefCell<BTreeMap<Version, Vec<u8>>>;
+
+fn snapshot_of(state: &[u8]) -> Snapshot {
+    snapshot(Version((state.len() / ID_BYTES) as u64), 0, state)
+}
+
+/// Ends a machine's life if its head was taken. No fault of this store excuses any error but its own.
+fn tolerate<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Error::Store(_)) => Ok(None),
+        Err(Error::Taken) => Err(Error::Taken),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+impl World {
+    async fn machine(&self) {
+        for _ in 0..LIVES {
+            self.store.pause(300).await;
+            select(pin!(self.live()), pin!(self.store.pause(1000))).await;
+        }
+    }
+
+    async fn live(&self) -> Result<(), Error> {
+        let history = history(&self.store, &[1]);
+        let terms = terms(Retention { every: KEEP_EVERY, ..Retention::default() });
+        let writer = Writer::take(&history, history.head().await?, terms).await?;
+        let state = match writer.newest() {
+            Version::NONE => Vec::new(),
+            newest => load(&super::machine::history(&self.store.copy(), &[1]), Choice::Number(newest)).await?,
+        };
+        let uploaded = Uploaded::new([(writer.newest(), state.clone())].into());
+        let tasks = [
+            self.append(&writer, &uploaded, state).boxed_local(),
+            self.confirm(&writer, &uploaded).boxed_local(),
+            self.compact(&writer, &uploaded).boxed_local(),
+            self.sweep(&writer).boxed_local(),
+        ];
+        select_all(tasks).await.0
+    }
+
+    async fn append(&self, writer: &Writer, uploaded: &Uploaded, mut state: Vec<u8>) -> Result<(), Error> {
+        loop {
+            // After a failure, the same version is sometimes sent again.
+            if state == uploaded.borrow()[&writer.newest()] || self.store.below(2) == 0 {
+                state.extend(&self.store.random()[..ID_BYTES]);
+            }
+            let parent = Parent { snapshot: snapshot_of(&uploaded.borrow()[&writer.newest()]), changed: None };
+            let parent = (self.store.below(80) > 0).then_some(parent);
+            if tolerate(writer.append(&snapshot_of(&state), parent).await)?.is_some() {
+                uploaded.borrow_mut().insert(writer.newest(), state.clone());
+            }
+        }
+    }
+
+    async fn confirm(&self, writer: &Writer, uploaded: &Uploaded) -> Result<(), Error> {
+        loop {
+            self.store.pause(150).await;
+            let Some(version) = tolerate(writer.confirm().await)? else { continue };
+            let uploaded = uploaded.borrow();
+            let mut confirmed = self.confirmed.borrow_mut();
+            if !confirmed.starts_with(&uploaded[&version]) {
+                assert!(uploaded[&version].starts_with(&confirmed), "two ancestries were confirmed");
+                confirmed.clone_from(&uploaded[&version]);
+            }
+            let is_kept = |it: &&Version| (1..=version.0).contains(&it.0) && it.0.is_multiple_of(KEEP_EVERY);
+            self.kept.borrow_mut().extend(uploaded.keys().filter(is_kept));
+        }
+    }
+
+    async fn compact(&self, writer: &Writer, uploaded: &Uploaded) -> Result<(), Error> {
+        loop {
+            self.store.pause(20).await;
+            let newest = snapshot_of(&uploaded.borrow()[&writer.newest()]);
+            tolerate(writer.compact(&newest).await)?;
+        }
+    }
+
+    async fn sweep(&self, writer: &Writer) -> Result<(), Error> {
+        loop {
+            self.store.pause(150).await;
+            tolerate(writer.sweep().await)?;
+        }
+    }
+
+    async fn check(&self) {
+        let history = history(&self.store.copy(), &[1]);
+        let confirmed = self.confirmed.borrow().clone();
+        let kept = self.kept.borrow().clone();
+        if confirmed.is_empty() {
+            return;
+        }
+        let head = history.head().await.unwrap().unwrap().head;
+        let listing = history.list("").await.unwrap();
+        assert!(head.path.iter().all(|step| listing.contains_key(step)), "the confirmed path has lost an object");
+        let newest = load(&history, Choice::Newest).await.unwrap();
+        assert!(newest.starts_with(&confirmed), "a confirmed version is lost");
+        let versions = Vec::from_iter(history.versions().await.unwrap().into_iter().map(|(version, _)| version));
+        assert!(kept.iter().all(|version| versions.contains(version)), "a kept version is lost");
+        let other = load(&history, Choice::Number(versions[self.store.below(versions.len())])).await.unwrap();
+        assert!(newest.starts_with(&other) || other.starts_with(&newest), "two ancestries are mixed");
+    }
+}
+
+/// Returns the number of confirmed versions.
+fn run(seed: u64) -> usize {
+    println!("seed {seed}");
+    let world = World::default();
+    world.store.shelf().seed = seed << 32;
+    world.store.shelf().has_faults = true;
+    let checks = async {
+        loop {
+            world.store.pause(100).await;
+            world.check().await;
+        }
+    };
+    block_on(select(pin!(join(world.machine(), world.machine())), pin!(checks)));
+    block_on(world.check());
+    world.confirmed.borrow().len() / ID_BYTES
+}
+
+#[test]
+fn two_machines_keep_one_history_and_every_confirmed_version() {
+    let count = std::env::var("CAIRN_HISTORY_SEEDS").map_or(10, |count| count.parse().unwrap());
+    let confirmed: usize = (0..count).map(run).sum();
+    assert!(confirmed as u64 > 50 * count, "only {confirmed} versions were confirmed");
+}

@@ -1,0 +1,238 @@
+//! Extends a history, and deletes its expired versions.
+//!
+//! Appends, confirmations and upkeep run concurrently, so a long upload delays neither of the others. Each operation may be
+//! cancelled, or repeated after an error.
+//!
+//! - `tenure`: replaces the head; `chain`: the newest path, in memory.
+
+mod chain;
+mod tenure;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cairn_store::digest::Digest;
+use cairn_store::segment::Version;
+use cairn_store::time::WallTime;
+use futures::lock::Mutex as AsyncMutex;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::changes::{Parent, Snapshot, Span};
+use crate::download::{CONCURRENT_OBJECTS, Download};
+use crate::error::Error;
+use crate::format::flaw::Flaw;
+use crate::format::head::{Head, Terms};
+use crate::format::preface::Preface;
+use crate::format::secrets::Secret;
+use crate::format::step::{Step, end_of};
+use crate::history::{Found, History};
+use crate::plan::{self, Routes, Shortcut};
+use crate::upload::upload;
+use chain::Chain;
+use tenure::Tenure;
+
+/// The writer of a history, until another one takes the head.
+pub struct Writer {
+    history: History,
+    number: u32,
+    tenure: AsyncMutex<Tenure>,
+    chain: Mutex<Chain>,
+    /// The highest version that may be in the store, with its digest if that is known. An append holds this lock.
+    highest: AsyncMutex<(Version, Option<Digest>)>,
+    /// Held by a compaction, a pin or a sweep. A sweep could delete a new span in favour of its failed first attempt.
+    upkeep: AsyncMutex<()>,
+}
+
+impl Writer {
+    /// Takes the head that [`History::head`] has returned. Fails with [`Error::Taken`] if it has changed since.
+    pub async fn take(history: &History, found: Option<Found>, terms: Terms) -> Result<Self, Error> {
+        let path = match &found {
+            Some(found) => history.newest_path(&found.head).await?,
+            None => Vec::new(),
+        };
+        let chain = inherit(history, path.clone()).await?;
+        let tenure = Tenure::begin(history, found, path, terms).await?;
+        Ok(Self {
+            history: history.clone(),
+            number: tenure.head.writer,
+            tenure: tenure.into(),
+            highest: chain.newest().into(),
+            chain: chain.into(),
+            upkeep: AsyncMutex::default(),
+        })
+    }
+
+    /// Returns the newest uploaded version, which is the parent of the next.
+    pub fn newest(&self) -> Version {
+        self.chain().newest().0
+    }
+
+    /// Uploads a later version: as a patch if `parent` is the newest version, and otherwise as a base.
+    pub async fn append(&self, snapshot: &Snapshot, parent: Option<Parent>) -> Result<(), Error> {
+        let mut highest = self.highest.lock().await;
+        let version = snapshot.manifest.version;
+        let offered = (version, Some(snapshot.manifest.digest));
+        if version <= highest.0 && offered != *highest {
+            return Err(Error::NotNext(version, highest.0));
+        }
+        *highest = offered;
+        let newest = self.newest();
+        if version == newest && self.chain().distrusted().is_none() {
+            return Ok(());
+        }
+        let patch = match parent
+            .filter(|parent| version > newest && self.chain().can_patch(parent.snapshot.manifest.digest))
+        {
+            Some(parent) => {
+                let snapshot = snapshot.clone();
+                self.history.host.blocking(move || snapshot.as_patch(&parent)).await??
+            }
+            None => None,
+        };
+        match patch {
+            Some(patch) => self.add(snapshot, newest, 0, patch).await,
+            None => self.add_base(snapshot).await,
+        }
+    }
+
+    /// Acknowledges the newest version, and returns it. Every later writer continues from it or from a successor.
+    ///
+    /// If its path is known to be damaged, this renews the head but fails, until an append or a compaction writes a base.
+    pub async fn confirm(&self) -> Result<Version, Error> {
+        let distrusted = self.chain().distrusted();
+        let version = self.write_head(|_| {}).await?.confirmed();
+        let Some(damaged) = distrusted else { return Ok(version) };
+        Err(Error::Broken { version, why: format!("the object of version {damaged} is unusable"), intact: None })
+    }
+
+    /// Replaces the terms. They may apply even after an error.
+    pub async fn set_terms(&self, terms: Terms) -> Result<(), Error> {
+        self.write_head(|head| head.terms = terms).await.map(drop)
+    }
+
+    /// Keeps a version until it is unpinned. Refuses one that has expired, because a sweep may be deleting it.
+    pub async fn pin(&self, version: Version) -> Result<(), Error> {
+        let _upkeep = self.upkeep.lock().await;
+        let head = self.write_head(|_| {}).await?;
+        let listing = self.history.list("").await?;
+        let routes = Routes::new(&plan::live(&head, &listing));
+        if routes.last_step(version).is_none() || !plan::kept(&head, &listing, &routes).contains(&version) {
+            return Err(Error::NoVersion);
+        }
+        self.write_head(|head| head.pins.extend([version])).await.map(drop)
+    }
+
+    /// Leaves a version to retention.
+    pub async fn unpin(&self, version: Version) -> Result<(), Error> {
+        self.write_head(|head| head.pins.retain(|pinned| *pinned != version)).await.map(drop)
+    }
+
+    /// Shortens the path to an uploaded version, if that is due. All data comes from the snapshot.
+    pub async fn compact(&self, snapshot: &Snapshot) -> Result<(), Error> {
+        let _upkeep = self.upkeep.lock().await;
+        let Some((shortcut, path)) = self.chain().due(&snapshot.manifest) else { return Ok(()) };
+        let Shortcut::Span { level, steps } = shortcut else { return self.add_base(snapshot).await };
+        let (earlier, replaced) = path.split_at(path.len() - steps);
+        match self.span(snapshot, replaced.to_vec()).await {
+            Err(Error::Unreadable { .. }) => self.add_base(snapshot).await,
+            span => self.add(snapshot, end_of(earlier), level, span?).await,
+        }
+    }
+
+    /// Deletes the objects that no kept version needs, and returns their number.
+    ///
+    /// If the newest path has lost an object, it fails and deletes nothing. The next append or compaction writes a base.
+    pub async fn sweep(&self) -> Result<usize, Error> {
+        let upkeep = self.upkeep.lock().await;
+        let expected = self.chain().path().to_vec();
+        let listing = self.history.list("").await?;
+        if let Some(lost) = expected.iter().rfind(|step| !listing.contains_key(step)) {
+            // A successor may have deleted it.
+            self.write_head(|_| {}).await?;
+            self.chain().distrust(lost.to);
+            return Err(self.history.unreadable(lost, Flaw::Missing));
+        }
+        let writers = BTreeSet::from_iter(listing.keys().map(|step| step.writer));
+        let head = self.write_head(|head| head.ends.retain(|writer, _| writers.contains(writer))).await?;
+        drop(upkeep);
+        // The listing may lack the versions that were appended meanwhile, and these need the former path.
+        let head = Head { path: expected, ..head };
+        let garbage = self.history.host.blocking(move || plan::garbage(&head, &listing)).await?;
+        let count = garbage.len();
+        let delete = |step| async move { self.history.host.delete(&self.history.key(step)).await };
+        stream::iter(garbage).map(delete).buffered(CONCURRENT_OBJECTS).try_collect::<()>().await?;
+        Ok(count)
+    }
+
+    async fn write_head(&self, change: impl FnOnce(&mut Head)) -> Result<Head, Error> {
+        let mut tenure = self.tenure.lock().await;
+        tenure.head.path = self.chain().path().to_vec();
+        change(&mut tenure.head);
+        tenure.write(&self.history).await?;
+        Ok(tenure.head.clone())
+    }
+
+    async fn add_base(&self, snapshot: &Snapshot) -> Result<(), Error> {
+        let owned = snapshot.clone();
+        self.add(snapshot, Version::NONE, 0, self.history.host.blocking(move || owned.as_base()).await?).await
+    }
+
+    /// Uploads an object, and makes it part of the newest path.
+    async fn add(&self, snapshot: &Snapshot, from: Version, level: u8, preface: Preface) -> Result<(), Error> {
+        let mut step = Step {
+            writer: self.number,
+            to: snapshot.manifest.version,
+            from,
+            time: WallTime(snapshot.manifest.created_ms),
+            level,
+            attempt: self.history.host.random_number(),
+            size: 0,
+        };
+        step.size = upload(&self.history, step, &preface, snapshot.content.clone()).await?;
+        self.chain().insert(step, preface);
+        Ok(())
+    }
+
+    /// Describes the patch that has the effect of consecutive steps.
+    async fn span(&self, snapshot: &Snapshot, steps: Vec<Step>) -> Result<Preface, Error> {
+        let mut span = Span::default();
+        let mut parent = None;
+        for step in steps {
+            let preface = self.preface(step).await?;
+            parent.get_or_insert(preface.parent);
+            span = self.history.host.blocking(move || span.with(&preface.patch)).await?;
+        }
+        let patch = self.history.host.blocking(|| span.finish()).await?;
+        Ok(Preface { manifest: snapshot.manifest.clone(), parent: parent.ok_or(Error::NoVersion)?, patch })
+    }
+
+    async fn preface(&self, step: Step) -> Result<Arc<Preface>, Error> {
+        let cached = self.chain().preface(step);
+        match cached {
+            Some(preface) => Ok(preface),
+            None => Ok(Download::open(&self.history, step, 0).await?.0.into()),
+        }
+    }
+
+    fn chain(&self) -> MutexGuard<'_, Chain> {
+        self.chain.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reads the prefaces of a former writer's path. A new base is due if an object is unusable, or has an earlier secret.
+async fn inherit(history: &History, path: Vec<Step>) -> Result<Chain, Error> {
+    let mut chain = Chain::new(path.clone());
+    let open = |step| async move { (step, Download::open(history, step, 0).await) };
+    let mut objects = stream::iter(path).map(open).buffered(CONCURRENT_OBJECTS);
+    while let Some((step, opened)) = objects.next().await {
+        match opened {
+            Ok((preface, data)) => {
+                chain.insert(step, preface);
+                chain.has_earlier_secret |= data.secret != history.secrets.writing().map(Secret::id);
+            }
+            Err(Error::Unreadable { .. }) => chain.distrust(step.to),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(chain)
+}

@@ -1,0 +1,69 @@
+//! One writer's hold on the head.
+
+use crate::error::Error;
+use crate::format::head::{Head, Terms};
+use crate::format::step::{Step, end_of};
+use crate::history::{Found, History};
+use crate::host::Tag;
+
+/// Maximum number of requests for one write of the head.
+const ATTEMPTS_MAX: u32 = 4;
+
+pub(super) struct Tenure {
+    /// The head that the next write stores.
+    pub(super) head: Head,
+    /// The tag that it replaces. `None` creates the head.
+    tag: Option<Tag>,
+}
+
+impl Tenure {
+    /// Ends the former writer at the end of `path`.
+    pub(super) async fn begin(
+        history: &History,
+        found: Option<Found>,
+        path: Vec<Step>,
+        terms: Terms,
+    ) -> Result<Self, Error> {
+        let token = format!("{:016x}", history.host.random_number());
+        let mut tenure =
+            Self { head: Head { writer: 1, token, ends: [].into(), path, pins: [].into(), terms }, tag: None };
+        if let Some(Found { head: former, tag }) = found {
+            let head = &mut tenure.head;
+            head.writer = former.writer.checked_add(1).ok_or(Error::Taken)?;
+            head.ends = former.ends;
+            head.pins = former.pins;
+            // A writer that has added nothing needs no entry, so repeated starts do not enlarge the head.
+            if head.path.iter().any(|step| step.writer == former.writer) {
+                head.ends.insert(former.writer, end_of(&head.path));
+            }
+            tenure.tag = Some(tag);
+        }
+        tenure.write(history).await?;
+        Ok(tenure)
+    }
+
+    /// Stores the head, unless another writer has replaced it.
+    ///
+    /// A failed condition does not prove that: the request may have collided with its own retry, or with an earlier request
+    /// whose reply was lost. Only the stored head shows whose it is.
+    pub(super) async fn write(&mut self, history: &History) -> Result<(), Error> {
+        let mut failure = Error::Store("the store keeps refusing to replace the head".into());
+        for _ in 0..ATTEMPTS_MAX {
+            match history.replace_head(&self.head, self.tag.as_ref()).await {
+                Ok(Some(tag)) => {
+                    self.tag = Some(tag);
+                    return Ok(());
+                }
+                Ok(None) => {}
+                Err(error) => failure = error,
+            }
+            match history.read_head().await? {
+                found if found.as_ref().map(|found| &found.tag) == self.tag.as_ref() => {}
+                Some(found) if found.head.token == self.head.token => self.tag = Some(found.tag),
+                Some(_) => return Err(Error::Taken),
+                None => return Err(history.lost_head()),
+            }
+        }
+        Err(failure)
+    }
+}
