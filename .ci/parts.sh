@@ -95,7 +95,7 @@ part_plants() { sim/plants/run "$@"; }
 
 part fuzz '[DURATION [TARGET…]] the parsers of untrusted input, for 15m in all' \
     'tests/fuzz tests/parsers tests/corpus store/ client/protocol client/files client/cut client/kubernetes/src/authority
-     client/service/src/env_file client/service/src/run_command node/src/config node/src/raft'
+     client/service/src/env_file client/service/src/run_command node/history/src/format node/src/config node/src/raft'
 part_fuzz() {
     local span
     span=$(seconds "${1:-15m}")

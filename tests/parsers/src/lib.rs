@@ -14,7 +14,7 @@
 //! - [`key`]: key files and tokens; [`keyring`]: a node's secret keys;
 //! - [`status`]: the status file of a failover agent; [`fanotify`]: the events below its mount; [`proc`]: other processes;
 //! - [`sqlite`]: the rollback journal and the write-ahead log of a database;
-//! - [`tier`]: keys, manifests and the marker object in global storage;
+//! - [`tier`]: keys, manifests and the marker object in global storage; [`history`]: the patches there;
 //! - [`tree`]: unpacking a directory from a tar stream or an image;
 //! - `crc`: corrects checksums, so that the fuzzer reaches the code behind them.
 
@@ -34,6 +34,7 @@ mod crc;
 pub mod env_file;
 pub mod fanotify;
 pub mod frames;
+pub mod history;
 pub mod identity;
 pub mod journal;
 pub mod key;
@@ -77,7 +78,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 26] = [
+pub const TARGETS: [Target; 27] = [
     Target { name: "frames", run: frames::run, seeds: frames::seeds },
     Target { name: "client_calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "member_calls", run: calls::member, seeds: calls::member_seeds },
@@ -104,6 +105,7 @@ pub const TARGETS: [Target; 26] = [
     Target { name: "commit_log", run: commit_log::run, seeds: commit_log::seeds },
     Target { name: "run_command", run: run_command::run, seeds: run_command::seeds },
     Target { name: "env_file", run: env_file::run, seeds: env_file::seeds },
+    Target { name: "history", run: history::run, seeds: history::seeds },
 ];
 
 /// Runs the target named `target` under the memory limit. Memory that is allocated but never touched counts too.
