@@ -6,6 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
+pub use cairn_node_history::host::{Listed, Tag};
+
 /// Size of the parts in which objects are uploaded and read, in bytes: a multiple of the block size. Very large
 /// objects are uploaded in larger parts.
 pub const PART_BYTES: usize = 8 << 20;
@@ -26,6 +28,13 @@ pub trait Objects: Send + Sync {
     /// Creates a small object. Returns `false` if it already exists; it is never overwritten.
     async fn create(&self, key: &str, bytes: Bytes) -> Result<bool, ObjectError>;
 
+    /// Replaces the small object that has this tag, or creates one for `None`. Returns the new tag, or `None` if that
+    /// condition fails. A retried request may fail it because its first attempt has succeeded.
+    async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, ObjectError>;
+
+    /// Reads a whole object with its tag. Fails if it has more than `bytes_max` bytes.
+    async fn read_tagged(&self, key: &str, bytes_max: u64) -> Result<(Bytes, Tag), ObjectError>;
+
     /// Starts or resumes the upload of an object of `size` bytes. The finished upload atomically replaces any
     /// existing object.
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError>;
@@ -37,7 +46,12 @@ pub trait Objects: Send + Sync {
     async fn read(&self, key: &str, range: Range<u64>) -> Result<Bytes, ObjectError>;
 
     /// Lists all objects under a directory, in no particular order.
-    fn list(&self, folder: &str) -> BoxStream<'static, Result<Listed, ObjectError>>;
+    fn list(&self, folder: &str) -> BoxStream<'static, Result<Listed, ObjectError>> {
+        self.list_after(folder, "")
+    }
+
+    /// Like [`Objects::list`], for the keys that sort after `after`.
+    fn list_after(&self, folder: &str, after: &str) -> BoxStream<'static, Result<Listed, ObjectError>>;
 
     /// Returns the top-level directories.
     async fn folders(&self) -> Result<Vec<String>, ObjectError>;
@@ -60,20 +74,17 @@ pub trait Upload: Send {
     /// Returns the size of every part except the last, in bytes: a multiple of the block size.
     fn part_bytes(&self) -> usize;
 
+    /// Lowers the announced size before the last part, for a sender that knew only an upper bound.
+    fn shorten(&mut self, size: u64);
+
+    /// Declares that no later upload resumes this one, so that its parts are deleted after a failure.
+    fn abort_on_drop(&mut self) {}
+
     /// Adds a part. The part may still be in flight when this returns.
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError>;
 
     /// Waits for all parts and completes the object, which must have exactly the announced size.
     async fn finish(self: Box<Self>) -> Result<(), ObjectError>;
-}
-
-/// An entry of a listing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// Key of the object.
-    pub key: String,
-    /// Size in bytes.
-    pub size: u64,
 }
 
 /// A failed request to the object store.

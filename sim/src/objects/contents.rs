@@ -6,9 +6,15 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_node::env::Listed;
+use cairn_node::env::{Listed, Tag};
+use cairn_store::digest::Digest;
+use cairn_store::time::WallTime;
 
 use crate::rng::SplitMix;
+
+pub(super) fn tag_of(bytes: &[u8]) -> Tag {
+    Tag(Digest::of(bytes).to_string())
+}
 
 /// A write request.
 #[derive(Clone, Debug)]
@@ -17,6 +23,8 @@ pub(super) enum Write {
     Create(String, Bytes),
     /// Creates or replaces an object.
     Put(String, Bytes),
+    /// Replaces an object, if it has this tag.
+    Replace(String, Tag, Bytes),
     /// Deletes an object.
     Delete(String),
 }
@@ -24,7 +32,7 @@ pub(super) enum Write {
 impl Write {
     pub(super) fn key(&self) -> &str {
         match self {
-            Self::Create(key, _) | Self::Put(key, _) | Self::Delete(key) => key,
+            Self::Create(key, _) | Self::Put(key, _) | Self::Replace(key, ..) | Self::Delete(key) => key,
         }
     }
 
@@ -32,6 +40,7 @@ impl Write {
         match self {
             Self::Create(..) => "create",
             Self::Put(..) => "put",
+            Self::Replace(..) => "replace",
             Self::Delete(_) => "delete",
         }
     }
@@ -47,6 +56,7 @@ impl Write {
         match self {
             Self::Create(key, bytes) => Some(Self::Create(key.clone(), alter(bytes)?)),
             Self::Put(key, bytes) => Some(Self::Put(key.clone(), alter(bytes)?)),
+            Self::Replace(key, tag, bytes) => Some(Self::Replace(key.clone(), tag.clone(), alter(bytes)?)),
             Self::Delete(_) => None,
         }
     }
@@ -56,6 +66,9 @@ impl Write {
 #[derive(Debug, Default)]
 pub(super) struct Shelf {
     objects: BTreeMap<String, Bytes>,
+    /// The time of the last write of each key.
+    modified: BTreeMap<String, WallTime>,
+    now: WallTime,
     /// Delayed writes and their arrival times.
     late: Vec<(Duration, Write)>,
     /// Keys that a fault has damaged or deleted.
@@ -78,19 +91,28 @@ impl Shelf {
         let from = if after.is_empty() { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let found = self.objects.range::<str, _>((from, Bound::Unbounded));
         let found = found.take_while(|(key, _)| key.starts_with(prefix)).take(most);
-        found.map(|(key, bytes)| Listed { key: key.clone(), size: bytes.len() as u64 }).collect()
+        found
+            .map(|(key, bytes)| Listed {
+                key: key.clone(),
+                size: bytes.len() as u64,
+                modified: self.modified.get(key).copied().unwrap_or_default(),
+            })
+            .collect()
     }
 
-    /// Applies a write. Returns false if it is a `Create` and the object already exists.
+    /// Applies a write. Returns false if its condition fails.
     pub(super) fn apply(&mut self, write: Write) -> bool {
         tracing::trace!(target: "cairn_sim::objects", what = write.what(), key = write.key(), "write applied");
         match write {
             Write::Create(key, bytes) => {
                 let Entry::Vacant(free) = self.objects.entry(key.clone()) else { return false };
                 free.insert(bytes);
+                self.modified.insert(key.clone(), self.now);
                 self.damaged.remove(&key);
             }
-            Write::Put(key, bytes) => {
+            Write::Replace(key, tag, _) if self.get(&key).is_none_or(|old| tag_of(old) != tag) => return false,
+            Write::Put(key, bytes) | Write::Replace(key, _, bytes) => {
+                self.modified.insert(key.clone(), self.now);
                 self.damaged.remove(&key);
                 self.objects.insert(key, bytes);
             }
@@ -109,6 +131,7 @@ impl Shelf {
 
     /// Applies the delayed writes that are due, in order of arrival.
     pub(super) fn catch_up(&mut self, now: Duration) {
+        self.now = WallTime(now.as_millis().try_into().unwrap_or(u64::MAX));
         while let Some(next) = self.next_late(now) {
             let (_, write) = self.late.remove(next);
             self.apply(write);

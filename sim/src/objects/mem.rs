@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_node::env::{Listed, ObjectError, Objects, Upload};
+use cairn_node::env::{Listed, ObjectError, Objects, Tag, Upload};
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use tokio::time::sleep;
 
-use super::contents::Write;
+use super::contents::{Write, tag_of};
 use super::upload::MemUpload;
 use super::{Fault, PAGE, Store, failed};
 use crate::rng::SplitMix;
@@ -71,7 +71,7 @@ impl MemObjects {
         let put = matches!(write, Write::Put(..));
         match self.arrive(write.what(), write.key()).await? {
             Some(Fault::Gone) => return Err(failed("the bucket does not exist")),
-            Some(Fault::Full) if matches!(write, Write::Put(..) | Write::Create(..)) => {
+            Some(Fault::Full) if !matches!(write, Write::Delete(_)) => {
                 return Err(failed("the quota is exhausted"));
             }
             Some(Fault::Silent) => {
@@ -131,6 +131,22 @@ impl Objects for MemObjects {
         self.write(Write::Create(key.to_owned(), bytes)).await
     }
 
+    async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, ObjectError> {
+        let new = tag_of(&bytes);
+        let write = match tag {
+            Some(tag) => Write::Replace(key.to_owned(), tag.clone(), bytes),
+            None => Write::Create(key.to_owned(), bytes),
+        };
+        Ok(self.write(write).await?.then_some(new))
+    }
+
+    async fn read_tagged(&self, key: &str, bytes_max: u64) -> Result<(Bytes, Tag), ObjectError> {
+        let there = self.ask("read", key).await?;
+        let bytes = self.store.bytes(key).filter(|_| there).ok_or(ObjectError::Missing)?;
+        let tag = tag_of(&bytes);
+        (bytes.len() as u64 <= bytes_max).then_some((bytes, tag)).ok_or_else(|| failed("the object is too large"))
+    }
+
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError> {
         match self.arrive("upload", key).await? {
             Some(Fault::Silent) => self.until_responsive().await,
@@ -158,9 +174,9 @@ impl Objects for MemObjects {
         whole.then(|| bytes.slice(start..end)).ok_or_else(|| failed("the object ended early"))
     }
 
-    fn list(&self, folder: &str) -> BoxStream<'static, Result<Listed, ObjectError>> {
+    fn list_after(&self, folder: &str, after: &str) -> BoxStream<'static, Result<Listed, ObjectError>> {
         let (objects, prefix) = (self.clone(), format!("{folder}/"));
-        let pages = stream::try_unfold(Some(String::new()), move |after| {
+        let pages = stream::try_unfold(Some(after.to_owned()), move |after| {
             let (objects, prefix) = (objects.clone(), prefix.clone());
             async move {
                 let Some(after) = after else { return Ok::<_, ObjectError>(None) };

@@ -96,6 +96,15 @@ async fn interrupted_upload_is_invisible_and_may_be_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replacement_needs_the_current_tag() {
+    let objects = store(4).open("n1");
+    let first = objects.replace(KEY, None, "one".into()).await.unwrap();
+    let second = objects.replace(KEY, first.as_ref(), "two".into()).await.unwrap();
+    assert_eq!(objects.replace(KEY, first.as_ref(), "late".into()).await, Ok(None));
+    assert_eq!(objects.read_tagged(KEY, 3).await, Ok(("two".into(), second.unwrap())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn fault_affects_its_machines_until_it_is_cleared() {
     let store = store(4);
     let (one, other) = (store.open("n1"), store.open("n2"));

@@ -53,6 +53,14 @@ impl Upload for MemUpload {
         PART
     }
 
+    fn shorten(&mut self, size: u64) {
+        self.size = size;
+    }
+
+    fn abort_on_drop(&mut self) {
+        self.open = false;
+    }
+
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         if bytes.len() != self.due() {
             return Err(failed("the part has the wrong length"));

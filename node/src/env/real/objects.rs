@@ -2,11 +2,12 @@
 //!
 //! - `options`: the URL and the environment variables;
 //! - `bucket`: writes over HTTP, and their verification;
-//! - `directory`, `threads`: a store in a directory, and the threads that access it;
+//! - `directory`, `threads`, `conditional`: a store in a directory, the threads that access it, and its locks;
 //! - `upload`: uploads in one request, in parts, or through a temporary file;
 //! - `error`: error messages.
 
 mod bucket;
+mod conditional;
 mod directory;
 mod error;
 mod options;
@@ -18,12 +19,13 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cairn_store::time::WallTime;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::env::{Listed, ObjectError, Objects, Upload};
+use crate::env::{Listed, ObjectError, Objects, Tag, Upload};
 use bucket::Bucket;
 use directory::Directory;
 use error::{describe, failed, is_refusal, not_written};
@@ -129,6 +131,34 @@ impl Objects for StoredObjects {
         }
     }
 
+    async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, ObjectError> {
+        match &self.backend {
+            Backend::Bucket(bucket) => bucket.replace(&self.path(key), tag, bytes).await.map_err(not_written),
+            Backend::Directory(directory) => {
+                directory.check(key).await?;
+                directory.replace(self.path(key), tag.cloned(), bytes).await.map_err(not_written)
+            }
+        }
+    }
+
+    async fn read_tagged(&self, key: &str, bytes_max: u64) -> Result<(Bytes, Tag), ObjectError> {
+        if let Backend::Directory(directory) = &self.backend {
+            directory.check(key).await?;
+        }
+        let (store, path) = (self.store(), self.path(key));
+        let found = self.run(async move { store.get(&path).await }).await.map_err(failed)?;
+        let meta = found.meta.clone();
+        if meta.size > bytes_max {
+            return Err(ObjectError::Failed(format!("{key} has {} bytes, and can have {bytes_max}", meta.size)));
+        }
+        let bytes = self.run(found.bytes()).await.map_err(failed)?;
+        let tag = match self.backend {
+            Backend::Bucket(_) => bucket::tag_of(meta.e_tag, meta.version),
+            Backend::Directory(_) => conditional::tag_of(&bytes),
+        };
+        Ok((bytes, tag))
+    }
+
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError> {
         let path = self.path(key);
         match &self.backend {
@@ -172,11 +202,18 @@ impl Objects for StoredObjects {
         }
     }
 
-    fn list(&self, folder: &str) -> BoxStream<'static, Result<Listed, ObjectError>> {
+    fn list_after(&self, folder: &str, after: &str) -> BoxStream<'static, Result<Listed, ObjectError>> {
         let (path, depth) = (self.path(folder), self.prefix.parts().count());
         let key = move |path: &Path| path.parts().skip(depth).collect::<Path>().to_string();
-        let listed = move |meta: object_store::ObjectMeta| Listed { key: key(&meta.location), size: meta.size };
-        let found = self.store().list(Some(&path));
+        let listed = move |meta: object_store::ObjectMeta| Listed {
+            key: key(&meta.location),
+            size: meta.size,
+            modified: WallTime(meta.last_modified.timestamp_millis().try_into().unwrap_or(0)),
+        };
+        let found = match after {
+            "" => self.store().list(Some(&path)),
+            after => self.store().list_with_offset(Some(&path), &self.path(after)),
+        };
         let found = match &self.backend {
             Backend::Bucket(_) => found,
             Backend::Directory(directory) => directory.threads.stream(found),
@@ -250,7 +287,7 @@ mod tests {
         whole.finish().await.unwrap();
         assert_eq!(store.read("c", 0..size).await.unwrap(), bytes);
         let mut listed: Vec<Listed> = store.list("a").try_collect().await.unwrap();
-        assert_eq!(listed.pop(), Some(Listed { key: "a/b".into(), size: 3 }));
+        assert_eq!(listed.pop().map(|it| (it.key, it.size)), Some(("a/b".into(), 3)));
         assert_eq!(store.folders().await.unwrap(), ["a"]);
         store.delete("c").await.unwrap();
         store.delete("c").await.unwrap();

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{Error, MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutResult, Result};
+use object_store::{Error, MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutResult, Result, UpdateVersion};
+
+use crate::env::Tag;
 
 /// How uploads are verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,10 +72,40 @@ impl Bucket {
         }
     }
 
+    /// Replaces the object that has this tag, or creates one for `None`. Returns `None` if that condition fails.
+    pub(super) async fn replace(&self, path: &Path, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>> {
+        // A repetition may replace only the damaged bytes, because another writer may have followed them.
+        let send = |damaged: Option<PutResult>| {
+            self.put_if(path, damaged.map(|it| tag_of(it.e_tag, it.version)).or_else(|| tag.cloned()), bytes.clone())
+        };
+        match self.verified(&bytes, send).await {
+            Ok(reply) => Ok(Some(tag_of(reply.e_tag, reply.version))),
+            Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn put_if(&self, path: &Path, tag: Option<Tag>, bytes: Bytes) -> Result<PutResult> {
+        let mode = tag.as_ref().map_or(PutMode::Create, |tag| PutMode::Update(version_of(tag)));
+        let source = match self.store.put_opts(path, bytes.clone().into(), mode.into()).await {
+            Err(error @ Error::NotImplemented { .. }) => error.into(),
+            done => return done,
+        };
+        // With `conditional_put=disabled`, two concurrent writes may both pass this check.
+        let found = match self.store.head(path).await {
+            Err(Error::NotFound { .. }) => None,
+            found => Some(found?.e_tag),
+        };
+        if found != tag.map(|tag| version_of(&tag).e_tag) {
+            return Err(Error::Precondition { path: path.to_string(), source });
+        }
+        self.store.put(path, bytes.into()).await
+    }
+
     /// Writes an object in one request.
     pub(super) async fn put(&self, path: &Path, bytes: Bytes, mode: PutMode) -> Result<()> {
-        let send = |is_repeated: bool| {
-            let mode = if is_repeated { PutMode::Overwrite } else { mode.clone() };
+        let send = |damaged: Option<PutResult>| {
+            let mode = if damaged.is_some() { PutMode::Overwrite } else { mode.clone() };
             self.store.put_opts(path, bytes.clone().into(), mode.into())
         };
         let reply = self.verified(&bytes, send).await?;
@@ -83,26 +115,26 @@ impl Bucket {
 
     /// Writes one part of a multipart upload.
     pub(super) async fn put_part(&self, path: &Path, id: &MultipartId, nth: usize, bytes: Bytes) -> Result<PartId> {
-        self.verified(&bytes, |_: bool| self.parts.put_part(path, id, nth, bytes.clone().into())).await
+        self.verified(&bytes, |_| self.parts.put_part(path, id, nth, bytes.clone().into())).await
     }
 
-    /// Calls `send(false)`, and then `send(true)` if the reply's ETag does not match `bytes`.
+    /// Calls `send(None)`. If the reply's ETag does not match `bytes`, calls it again with that reply.
     async fn verified<T: Tagged, F: Future<Output = Result<T>>>(
         &self,
         bytes: &Bytes,
-        send: impl Fn(bool) -> F,
+        send: impl Fn(Option<T>) -> F,
     ) -> Result<T> {
         if self.check != UploadCheck::ETag || !self.is_verified() {
-            return send(false).await;
+            return send(None).await;
         }
         let bytes = bytes.clone();
         let digest = tokio::task::spawn_blocking(move || u128::from_be_bytes(Md5::digest(&bytes).into()));
-        let reply = send(false).await?;
+        let reply = send(None).await?;
         let digest = format!("{:032x}", digest.await.map_err(|source| Error::JoinError { source })?);
         if reply.has(&digest) {
             return Ok(reply);
         }
-        let reply = send(true).await?;
+        let reply = send(Some(reply)).await?;
         if reply.has(&digest) {
             tracing::warn!("global storage accepted damaged bytes; sent them again");
         } else if self.is_verified.swap(false, Ordering::AcqRel) {
@@ -123,6 +155,16 @@ impl Bucket {
             });
         }
     }
+}
+
+/// Joins the two values by which stores identify a content. Google's needs the second.
+pub(super) fn tag_of(e_tag: Option<String>, version: Option<String>) -> Tag {
+    Tag([e_tag, version].map(Option::unwrap_or_default).join("\n"))
+}
+
+fn version_of(tag: &Tag) -> UpdateVersion {
+    let mut values = tag.0.split('\n').map(|value| (!value.is_empty()).then(|| value.to_owned()));
+    UpdateVersion { e_tag: values.next().flatten(), version: values.next().flatten() }
 }
 
 /// A reply with an ETag.

@@ -16,9 +16,10 @@ use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
 use uuid::Uuid;
 
+use super::conditional;
 use super::error::{chain, describe};
 use super::threads::Threads;
-use crate::env::ObjectError;
+use crate::env::{ObjectError, Tag};
 
 /// Errors with which file systems refuse all hard links: SMB, FAT and those in user space.
 const NO_LINKS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
@@ -84,6 +85,19 @@ impl Directory {
             })
         };
         self.threads.run(create).await
+    }
+
+    /// Replaces the object that has this tag, or creates one for `None`.
+    pub(super) async fn replace(&self, key: Key, tag: Option<Tag>, bytes: Bytes) -> Result<Option<Tag>> {
+        if tag.is_none() {
+            // This also creates the lock's directory, durably.
+            match self.create(conditional::lock_of(&key)?, Bytes::new()).await {
+                Err(Error::AlreadyExists { .. }) => {}
+                created => created?,
+            }
+        }
+        let store = self.store.clone();
+        self.threads.run(async move { conditional::replace(&store, &key, tag, bytes).await }).await
     }
 
     /// Reads a range of an object. A read from its start bypasses the page cache, so that reading back an upload

@@ -19,7 +19,11 @@ pub(super) struct Threads(Option<Runtime>);
 
 impl Threads {
     pub(super) fn new() -> io::Result<Self> {
-        let builder = Builder::new_multi_thread().worker_threads(WORKERS).max_blocking_threads(BLOCKING_MAX).build();
+        let builder = Builder::new_multi_thread()
+            .worker_threads(WORKERS)
+            .max_blocking_threads(BLOCKING_MAX)
+            .enable_time()
+            .build();
         builder.map(|runtime| Self(Some(runtime)))
     }
 

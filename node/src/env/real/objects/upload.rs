@@ -75,6 +75,7 @@ pub(super) async fn begin(
         sending: JoinSet::new(),
         next: whole,
         broken: Some(broken.clone()),
+        is_resumable: true,
     }))
 }
 
@@ -148,6 +149,10 @@ impl Upload for Single {
         self.at.part
     }
 
+    fn shorten(&mut self, size: u64) {
+        self.at.size = size;
+    }
+
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         self.at.offset += bytes.len() as u64;
         self.bytes = bytes;
@@ -192,6 +197,10 @@ impl Upload for Whole {
         self.at.part
     }
 
+    fn shorten(&mut self, size: u64) {
+        self.at.size = size;
+    }
+
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         self.at.offset += bytes.len() as u64;
         let upload = self.upload.as_mut().ok_or_else(over)?;
@@ -218,6 +227,7 @@ struct PartedUpload {
     next: usize,
     /// List that receives the upload if it is interrupted. `None` if it is complete or cannot be resumed.
     broken: Option<Arc<Mutex<Broken>>>,
+    is_resumable: bool,
 }
 
 impl PartedUpload {
@@ -302,6 +312,14 @@ impl Upload for PartedUpload {
         self.at.part
     }
 
+    fn shorten(&mut self, size: u64) {
+        self.at.size = size;
+    }
+
+    fn abort_on_drop(&mut self) {
+        self.is_resumable = false;
+    }
+
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         self.wait_for(CONCURRENT_PARTS_MAX - 1).await?;
         let (bucket, path, begun, nth) = (self.bucket.clone(), self.at.path.clone(), self.begun.clone(), self.next);
@@ -331,8 +349,12 @@ impl Drop for PartedUpload {
         let (begun, path) = (self.begun(), self.at.path.clone());
         let mut broken = lock(&broken);
         broken.push_back((path, begun));
-        if broken.len() > BROKEN_MAX
-            && let Some((path, begun)) = broken.pop_front()
+        let aborted = match self.is_resumable {
+            false => broken.pop_back(),
+            true if broken.len() > BROKEN_MAX => broken.pop_front(),
+            true => None,
+        };
+        if let Some((path, begun)) = aborted
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             // Best effort: if the abort fails, the store keeps the parts until its lifecycle rule expires them.
@@ -410,6 +432,14 @@ mod tests {
                 assert_eq!(upload(&bucket, &broken).await, (SIZE, true), "no byte is sent again");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn dropped_upload_is_kept_only_if_it_may_be_resumed() {
+        let (bucket, broken) = (failing(0), Arc::default());
+        drop(begin(&bucket, &broken, "kept".into(), SIZE).await.unwrap());
+        begin(&bucket, &broken, "aborted".into(), SIZE).await.unwrap().abort_on_drop();
+        assert_eq!(Vec::from_iter(lock(&broken).iter().map(|(path, _)| path.to_string())), ["kept"]);
     }
 
     #[tokio::test]
