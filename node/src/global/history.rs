@@ -1,0 +1,225 @@
+//! Connects [`cairn_node_history`] to an object store: adds time-outs, divides uploads into parts, and verifies them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use cairn_node_history::Error;
+use cairn_node_history::host::Host;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+
+use super::{CALL_TIMEOUT, GlobalError};
+use crate::env::{Clock, Listed, ObjectError, Objects, PART_BYTES, Rng, Spawn, Tag};
+
+/// Number of times that a head is sent if the store keeps damaging it.
+const REPLACE_ATTEMPTS: u32 = 3;
+
+type Pieces<'a> = BoxStream<'a, Result<Bytes, Error>>;
+
+/// The parts of an [`Env`](crate::env::Env) that a history needs. Reading one takes no data directory.
+pub struct HistoryHost {
+    /// The store.
+    pub objects: Arc<dyn Objects>,
+    /// The clock of the time-outs.
+    pub clock: Arc<dyn Clock>,
+    /// The source of the salts.
+    pub rng: Arc<dyn Rng>,
+    /// The threads that compress and encrypt.
+    pub spawn: Arc<dyn Spawn>,
+}
+
+impl From<ObjectError> for Error {
+    fn from(error: ObjectError) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
+impl HistoryHost {
+    async fn call<T>(&self, request: impl Future<Output = Result<T, ObjectError>>) -> Result<T, ObjectError> {
+        self.call_with(PART_BYTES, request).await
+    }
+
+    /// Awaits a request, with a time-out that grows with the bytes in flight.
+    async fn call_with<T>(
+        &self,
+        bytes: usize,
+        request: impl Future<Output = Result<T, ObjectError>>,
+    ) -> Result<T, ObjectError> {
+        let timeout = CALL_TIMEOUT.saturating_mul(bytes.div_ceil(PART_BYTES).try_into().unwrap_or(u32::MAX));
+        tokio::select! {
+            biased;
+            reply = request => reply,
+            () = self.clock.sleep(timeout) => Err(ObjectError::Failed(GlobalError::Silent.to_string())),
+        }
+    }
+
+    /// Sends an object, in one request if it is smaller than a part. Returns whether the store has verified its bytes.
+    async fn send(&self, key: &str, size_max: u64, mut pieces: Pieces<'_>) -> Result<bool, Error> {
+        let mut buffer = BytesMut::new();
+        if !fill_beyond(PART_BYTES, &mut buffer, &mut pieces).await? {
+            // An existing object comes from a retry of this request, whose reply was not checked.
+            return Ok(self.call(self.objects.create(key, buffer.freeze())).await? && self.objects.compares());
+        }
+        let mut upload = self.call(self.objects.upload(key, size_max)).await?;
+        upload.abort_on_drop();
+        let part = upload.part_bytes();
+        // Two parts share the connection.
+        let in_flight = 2 * part;
+        while fill_beyond(part, &mut buffer, &mut pieces).await? {
+            self.call_with(in_flight, upload.part(buffer.split_to(part).freeze())).await?;
+        }
+        upload.shorten(upload.offset() + buffer.len() as u64);
+        self.call_with(in_flight, upload.part(buffer.freeze())).await?;
+        self.call_with(in_flight, upload.finish()).await?;
+        Ok(self.objects.compares())
+    }
+
+    async fn read_back(&self, key: &str, sent: &blake3::Hasher) -> Result<(), Error> {
+        let mut stored = blake3::Hasher::new();
+        for start in (0..sent.count()).step_by(PART_BYTES) {
+            stored.update(
+                &self.read(key, start..sent.count().min(start + PART_BYTES as u64)).await?.unwrap_or_default(),
+            );
+        }
+        if stored.finalize() == sent.finalize() {
+            return Ok(());
+        }
+        // A successor would continue from this object.
+        self.delete(key).await?;
+        Err(Error::Store(GlobalError::Differs.to_string()))
+    }
+}
+
+/// Adds pieces until the buffer has more than `bytes`. Returns `false` if they end before that.
+async fn fill_beyond(bytes: usize, buffer: &mut BytesMut, pieces: &mut Pieces<'_>) -> Result<bool, Error> {
+    while buffer.len() <= bytes
+        && let Some(piece) = pieces.try_next().await?
+    {
+        buffer.extend_from_slice(&piece);
+    }
+    Ok(buffer.len() > bytes)
+}
+
+#[async_trait]
+impl Host for HistoryHost {
+    async fn read_tagged(&self, key: &str, bytes_max: u64) -> Result<Option<(Bytes, Tag)>, Error> {
+        match self.call(self.objects.read_tagged(key, bytes_max)).await {
+            Err(ObjectError::Missing) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, Error> {
+        let mut tag = tag.cloned();
+        for _ in 0..REPLACE_ATTEMPTS {
+            tag = self.call(self.objects.replace(key, tag.as_ref(), bytes.clone())).await?;
+            if tag.is_none() || self.objects.compares() {
+                return Ok(tag);
+            }
+            // If another writer has followed, the next attempt fails its condition.
+            if self.read(key, 0..bytes.len() as u64).await?.is_some_and(|stored| stored == bytes) {
+                return Ok(tag);
+            }
+        }
+        Err(Error::Store(GlobalError::Differs.to_string()))
+    }
+
+    async fn put(&self, key: &str, size_max: u64, pieces: Pieces<'_>) -> Result<(), Error> {
+        let mut sent = blake3::Hasher::new();
+        let hashed = pieces.inspect_ok(|piece| {
+            sent.update(piece);
+        });
+        if self.send(key, size_max, hashed.boxed()).await? { Ok(()) } else { self.read_back(key, &sent).await }
+    }
+
+    async fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
+        let is_short = async || self.call(self.objects.size(key)).await.is_ok_and(|size| size < range.end);
+        match self.call(self.objects.read(key, range.clone())).await {
+            Err(ObjectError::Missing) => Ok(None),
+            Err(ObjectError::Failed(_)) if is_short().await => Ok(None),
+            read => Ok(Some(read?)),
+        }
+    }
+
+    fn list<'a>(&'a self, folder: &'a str, after: &'a str) -> BoxStream<'a, Result<Listed, Error>> {
+        let next = move |mut entries: BoxStream<'static, _>| async move {
+            Ok(self.call(entries.try_next()).await?.map(|entry| (entry, entries)))
+        };
+        stream::try_unfold(self.objects.list_after(folder, after), next).boxed()
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), Error> {
+        Ok(self.call(self.objects.delete(key)).await?)
+    }
+
+    fn random(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        bytes.as_chunks_mut().0.fill_with(|| self.rng.next().to_le_bytes());
+        bytes
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn.blocking(work);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_node_history::History;
+    use cairn_node_history::format::secrets::Secrets;
+    use cairn_store::archive::key::MARK;
+    use futures::future::try_join_all;
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::env::real::{StoredObjects, SystemClock, SystemRng, TokioSpawn};
+
+    async fn directory() -> (TempDir, Arc<HistoryHost>) {
+        let dir = tempfile::tempdir().unwrap();
+        let host = HistoryHost {
+            objects: Arc::new(StoredObjects::open(&format!("file://{}", dir.path().display()), []).unwrap()),
+            clock: Arc::new(SystemClock::default()),
+            rng: Arc::new(SystemRng::default()),
+            spawn: Arc::new(TokioSpawn),
+        };
+        host.objects.create(MARK, "{}".into()).await.unwrap();
+        (dir, host.into())
+    }
+
+    #[tokio::test]
+    async fn one_of_several_concurrent_replacements_succeeds() {
+        let (_dir, host) = directory().await;
+        let mut tag = None;
+        for round in 0..3 {
+            let rivals = (0..8).map(|nth| host.replace("a/head", tag.as_ref(), vec![round, nth].into()));
+            let won = Vec::from_iter(try_join_all(rivals).await.unwrap().into_iter().flatten());
+            tag = host.read_tagged("a/head", 2).await.unwrap().map(|(_, tag)| tag);
+            assert_eq!(won, [tag.clone().unwrap()]);
+        }
+        assert!(host.read_tagged("a/head", 1).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn objects_may_be_smaller_than_announced_and_are_listed_after_a_key() {
+        let (_dir, host) = directory().await;
+        for (key, size) in [("a/1", 5), ("a/2", PART_BYTES as u64 + 5)] {
+            let pieces = stream::iter([Ok(vec![7; size as usize - 1].into()), Ok("!".into())]);
+            host.put(key, 1 << 30, pieces.boxed()).await.unwrap();
+            assert_eq!(host.read(key, size - 1..size).await.unwrap(), Some("!".into()));
+            assert_eq!(host.read(key, size - 1..size + 1).await.unwrap(), None);
+        }
+        assert_eq!(host.list("a", "a/1").map_ok(|it| it.key).try_collect::<Vec<_>>().await.unwrap(), ["a/2"]);
+    }
+
+    #[tokio::test]
+    async fn unmounted_directory_is_not_an_empty_history() {
+        let (_dir, host) = directory().await;
+        let history = History::new(host.clone(), Secrets::UNENCRYPTED, &"app".parse().unwrap());
+        history.probe().await.unwrap();
+        assert_eq!(history.head().await.unwrap(), None);
+        host.delete(MARK).await.unwrap();
+        assert!(history.head().await.unwrap_err().to_string().contains("check that it is mounted"));
+    }
+}
