@@ -39,4 +39,7 @@ pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(global::backup::back_up(core.clone()));
     core.env.spawn(leader::upgrade::finish_upgrade(core.clone()));
     core.env.spawn(leader::upgrade::bar_older_programs(core.clone()));
+    if core.global.objects().is_some() {
+        core.env.spawn(global::sweep::hold(core.clone()));
+    }
 }

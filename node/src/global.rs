@@ -4,12 +4,13 @@
 //! - [`upload`]: uploads a local copy; `retries`: decides when a failed upload is repeated;
 //! - `schedule`: the background uploads that have to wait;
 //! - [`history`]: the requests of a history, which stores patches instead of whole versions;
-//! - [`salvage`]: reads what a former cluster left in global storage.
+//! - [`salvage`]: reads what a former cluster left in global storage; `holds`: keeps that cluster from deleting it.
 //!
 //! The order of writes is bytes, block table, manifest, and only then the entry in the Raft log. Only requests that
 //! ask for global storage wait for it.
 
 pub mod history;
+pub(crate) mod holds;
 pub mod mark;
 mod retries;
 pub mod salvage;

@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use super::{Finding, OnFinding, What};
 use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
-use crate::global::StoredParts;
 use crate::global::mark::{self, MARK_BYTES_MAX};
+use crate::global::{StoredParts, holds};
 
 const AGAIN: &str = "archive the version again, if a node has an intact copy";
 const ONLY_LOADED: &str = "detect it when the object is next loaded, and then archive the version again";
@@ -83,7 +83,9 @@ pub fn check<'a>(
                 summary.objects += 1;
                 summary.bytes = summary.bytes.saturating_add(record.size);
                 let of = Of { segment, version: *version, record, stem };
-                let wrong = of.check(objects, found, object.published, moved).await?;
+                // A former cluster deletes the manifest of a held object.
+                let has_manifest = object.published && (object.cluster == cluster || found.manifest);
+                let wrong = of.check(objects, found, has_manifest, moved).await?;
                 for (part, problem) in wrong {
                     let key = stem.key(part).to_string();
                     let known = object.state != CopyState::Durable;
@@ -118,7 +120,9 @@ pub fn check<'a>(
             report(Finding::note(What::Object, Path::new(&key), problem, will));
         }
         let others = objects.folders().await.map_err(io::Error::other)?;
-        for other in others.iter().filter(|name| name.parse().map_or(true, |id| !clusters.contains(&id))) {
+        for other in
+            others.iter().filter(|name| name.parse().map_or(*name != holds::FOLDER, |id| !clusters.contains(&id)))
+        {
             report(Finding::note(What::Object, Path::new(other), "it does not belong to this cluster", NEVER));
         }
         Ok(summary)

@@ -8,18 +8,27 @@ use cairn_store::meta::{Command, Rejection, State};
 use futures::StreamExt;
 
 use super::Service;
+use crate::global::holds;
 use crate::raft::rpc;
 
 /// Time-out for a member's report on its adopted copies.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a restore waits for its holds in global storage.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of members that are queried concurrently.
 const CONCURRENT_REQUESTS: usize = 32;
 
 impl Service {
     /// Applies one step of a restore.
     pub(super) async fn restore_by(&self, step: Command, wait: Duration) -> Result<(), Error> {
+        let is_last = matches!(step, Command::Restored { .. });
         let reply = self.core.cluster.propose_and_see(step.by(self.caller.who()), self.deadline(wait)).await?;
-        reply.map(drop).map_err(|rejection| refused(&rejection))
+        reply.map_err(|rejection| refused(&rejection))?;
+        if is_last {
+            // A restore must also succeed without global storage. A background loop repeats this, and logs a failure.
+            let _ = self.core.env.timeout(HOLD_TIMEOUT.min(wait / 2), holds::update(&self.core.global)).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn recovery_status(&self, wait: Duration) -> Result<Option<Recovery>, Error> {

@@ -165,6 +165,35 @@ fn new_cluster_recovers_from_manifests_alone() {
 }
 
 #[test]
+fn running_cluster_keeps_an_adopted_object_until_its_heir_has_uploaded_its_own() {
+    let tier = tempfile::tempdir().unwrap();
+    let start = || {
+        let settings = [("global.sweep_every", "500ms")];
+        let cluster = Tiered { settings: &settings, ..Tiered::at(&store::url_of(tier.path())) }.start();
+        store::until_reached(&cluster, "n1", 4);
+        cluster
+    };
+    let former = start();
+    let archive = |version: u64| {
+        let file = files::random(&former.scratch(), &version.to_string(), 1000, version);
+        save(&former, "n1", "app", &file, &["--ack", "global", "--keep", "1"]);
+        (file, tier.path().join(store::until_archived(&former, "n1", "app", version)))
+    };
+    let until_swept = |object: &Path| until("the object is deleted", || (!object.exists()).then_some(()));
+    let (first, adopted) = archive(1);
+    let heir = start();
+    heir.cairn("n1", ["global", "adopt", "--yes"]).expect(0);
+    let (_, unheld) = archive(2);
+    archive(3);
+    until_swept(&unheld);
+    let out = heir.scratch().join("out");
+    Run::of(heir.command("n1", ["load", "app", "--out"]).arg(&out)).expect(0);
+    files::same(&out, &first);
+    heir.cairn("n1", ["cluster", "recovery", "--end", "--yes"]).expect(0);
+    until_swept(&adopted);
+}
+
+#[test]
 fn recovery_warns_of_versions_that_it_cannot_restore() {
     let lost = lose_a_cluster();
     let cluster = lost.cluster();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use cairn_store::archive::key::{Key, Part, Stem, folder, probes};
 use cairn_store::crash_point;
 use cairn_store::id::TierId;
-use cairn_store::meta::state::COMMIT_WINDOW;
+use cairn_store::meta::state::{COMMIT_WINDOW, Phase};
 use cairn_store::meta::{Finding, State};
 use cairn_store::plan::collect::{Found, collectable};
 use cairn_store::segment::{CopyState, Standing};
@@ -22,6 +22,7 @@ use futures::future::join_all;
 
 use crate::core::Core;
 use crate::env::Objects;
+use crate::global::holds::{self, Holds};
 use crate::global::salvage::read_manifest;
 use crate::global::{GlobalError, StoredParts, call, is_missing, is_there};
 
@@ -33,6 +34,8 @@ const BATCH_OBJECTS: usize = 16;
 const LOGGED_MAX: usize = 1000;
 /// Maximum delay of the first pass, so that a node that restarts often still sweeps.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
+/// Interval between updates of the holds during a recovery, and after a failure.
+const HOLD_EVERY: Duration = Duration::from_secs(30);
 
 /// Sweeps periodically until the node stops.
 pub async fn sweep(core: Arc<Core>) {
@@ -50,6 +53,21 @@ pub async fn sweep(core: Arc<Core>) {
         } else if let Err(error) = pass(&core, &*objects, &mut seen).await {
             tracing::warn!(%error, "failed to sweep global storage; will retry");
         }
+    }
+}
+
+/// Keeps this cluster's holds on a former cluster's objects current, until the node stops.
+pub async fn hold(core: Arc<Core>) {
+    while !core.stop.is_set() {
+        let mut is_settled = core.now().state.phase() == Some(Phase::Over);
+        if core.global.is_keeper()
+            && let Err(error) = holds::update(&core.global).await
+        {
+            tracing::warn!(%error, "failed to protect the adopted objects from their former cluster; will retry");
+            is_settled = false;
+        }
+        let every = core.limits.sweep_every;
+        core.env.clock.sleep(if is_settled { every } else { every.min(HOLD_EVERY) }).await;
     }
 }
 
@@ -82,12 +100,17 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
     }
     seen.retain(|stem, _| there.contains_key(stem));
     let mut batch = Vec::new();
-    for stem in there.into_keys() {
+    let mut holds = Holds::default();
+    holds.refresh(&core.global).await?;
+    for (stem, parts) in there {
         let state = core.now().state;
         if state.is_recovering() || core.stop.is_set() {
             return Ok(());
         }
         let standing = state.object_standing(stem.segment, stem.version, stem.object);
+        if holds.objects.contains(&stem.object) && !parts.manifest {
+            continue;
+        }
         let first = match seen.get(&stem) {
             Some(first) => *first,
             None => {
@@ -104,10 +127,10 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
             batch.push(stem);
         }
         if batch.len() == BATCH_OBJECTS {
-            remove_all(core, objects, tier, &std::mem::take(&mut batch)).await?;
+            remove_all(core, objects, tier, &mut holds, &std::mem::take(&mut batch)).await?;
         }
     }
-    remove_all(core, objects, tier, &batch).await?;
+    remove_all(core, objects, tier, &mut holds, &batch).await?;
     let mut tried = objects.list(&probes(cluster));
     while let Some(one) = call(&core.env, async { tried.try_next().await }).await? {
         call(&core.env, objects.delete(&one.key)).await?;
@@ -176,8 +199,19 @@ async fn is_unknown_commit(
 }
 
 /// Deletes objects concurrently. A failed deletion does not block the others, but an unreachable store is an error.
-async fn remove_all(core: &Core, objects: &dyn Objects, tier: TierId, stems: &[Stem]) -> Result<(), GlobalError> {
-    let results = join_all(stems.iter().map(|stem| remove(core, objects, stem))).await;
+async fn remove_all(
+    core: &Core,
+    objects: &dyn Objects,
+    tier: TierId,
+    holds: &mut Holds,
+    stems: &[Stem],
+) -> Result<(), GlobalError> {
+    if stems.is_empty() {
+        return Ok(());
+    }
+    // Another cluster may have adopted them during this pass.
+    holds.refresh(&core.global).await?;
+    let results = join_all(stems.iter().map(|stem| remove(core, objects, holds, stem))).await;
     let mut failure = None;
     for (stem, result) in stems.iter().zip(results) {
         if let Err(error) = result {
@@ -191,9 +225,13 @@ async fn remove_all(core: &Core, objects: &dyn Objects, tier: TierId, stems: &[S
     }
 }
 
-/// Deletes an object, starting with its manifest so that no manifest refers to missing data.
-async fn remove(core: &Core, objects: &dyn Objects, stem: &Stem) -> Result<(), GlobalError> {
+/// Deletes an object, starting with its manifest so that no manifest refers to missing data. A held object loses only
+/// its manifest, from which a later recovery would bring the version back.
+async fn remove(core: &Core, objects: &dyn Objects, holds: &Holds, stem: &Stem) -> Result<(), GlobalError> {
     for part in Part::ALL {
+        if part != Part::Manifest && holds.objects.contains(&stem.object) {
+            break;
+        }
         call(&core.env, objects.delete(&stem.key(part).to_string())).await?;
         crash_point!("sweep.removed");
     }

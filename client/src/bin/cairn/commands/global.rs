@@ -38,7 +38,7 @@ pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> 
     };
     warn_of_damage(client, output).await;
     // Without a terminal, proceed unconfirmed. This is safe: a cluster with segments refuses the request, and global
-    // storage is not modified.
+    // storage loses nothing.
     let is_unconfirmed = !options.yes && !options.dry_run && !io::stdin().is_terminal();
     if is_unconfirmed {
         let segments = views::counted(backup.state.segments.len() as u64, "segment", "segments");
