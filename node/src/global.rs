@@ -150,6 +150,8 @@ struct UploadTable {
     unknown_commits: usize,
     /// Number of damaged versions that the last [`salvage`] has left out.
     skipped_versions: u64,
+    /// Number of other clusters that had data in global storage when this node first reached it.
+    other_clusters: Option<u64>,
     /// Whether the node is about to stop.
     is_finishing: bool,
 }
@@ -279,6 +281,10 @@ impl GlobalStorage {
     /// Returns whether this node's last uploads of a segment have failed or were overtaken by retention.
     pub(crate) fn needs_record(&self, segment: SegmentId) -> bool {
         self.lock().retries.needs_record(segment)
+    }
+
+    pub(crate) fn other_clusters(&self) -> Option<u64> {
+        self.lock().other_clusters
     }
 
     pub(crate) fn skipped_versions(&self) -> u64 {

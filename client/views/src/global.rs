@@ -28,11 +28,12 @@ pub struct GlobalStatus<'a> {
     waiting_bytes: u64,
     oldest_ms: Option<u64>,
     unarchived_ms: Option<u64>,
+    other_clusters: Option<u64>,
     nodes: Vec<TierNode<'a>>,
 }
 
 impl<'a> GlobalStatus<'a> {
-    pub fn new(api::GlobalOverview { status, unarchived_for }: &'a api::GlobalOverview) -> Self {
+    pub fn new(api::GlobalOverview { status, unarchived_for, other_clusters }: &'a api::GlobalOverview) -> Self {
         let node = |node: &'a api::TierNode| TierNode {
             node: &node.node,
             reached: node.tier.is_some(),
@@ -50,6 +51,7 @@ impl<'a> GlobalStatus<'a> {
             waiting_bytes: status.waiting_bytes,
             oldest_ms: status.oldest.map(millis),
             unarchived_ms: unarchived_for.map(millis),
+            other_clusters: *other_clusters,
             nodes: status.nodes.iter().map(node).collect(),
         }
     }
@@ -59,7 +61,7 @@ impl View for GlobalStatus<'_> {
     fn table(&self) -> String {
         let oldest = self.oldest_ms.map(|ms| format!(", the oldest for {}", super::span(ms))).unwrap_or_default();
         let versions = |count| counted(count, "version", "versions");
-        let above = facts([
+        let mut above = facts([
             ("storage id", or_dash(self.tier)),
             ("default policy", self.archive.clone()),
             ("archived", format!("{}, {}", versions(self.archived), bytes(self.archived_bytes))),
@@ -67,6 +69,12 @@ impl View for GlobalStatus<'_> {
             ("behind by", or_dash(self.unarchived_ms.map(super::span))),
             ("lost", self.lost.to_string()),
         ]);
+        if let Some(count @ 1..) = self.other_clusters {
+            let others = counted(count, "other cluster", "other clusters");
+            above += &format!(
+                "\n\nthe storage also has data of {others}; only an empty cluster can restore it (see docs/global-storage.md)"
+            );
+        }
         if self.nodes.is_empty() {
             return format!(
                 "{above}\n\nno node in this cluster has global storage: set global.url on a node (see docs/global-storage.md)"

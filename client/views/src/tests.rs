@@ -440,6 +440,8 @@ fn global_status_counts_one_version_in_the_singular() {
         waiting_bytes: 10,
         oldest: None,
     };
-    let table = GlobalStatus::new(&api::GlobalOverview { status, unarchived_for: None }).table();
+    let table =
+        GlobalStatus::new(&api::GlobalOverview { status, unarchived_for: None, other_clusters: Some(1) }).table();
     assert!(table.contains("1 version, 5 B") && table.contains("2 versions, 10 B"), "{table}");
+    assert!(table.contains("data of 1 other cluster;"), "{table}");
 }

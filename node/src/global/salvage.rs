@@ -21,14 +21,11 @@ const CONCURRENT_READS: usize = 64;
 /// # Errors
 /// Global storage is unreachable, or no cluster was named and there is not exactly one candidate.
 pub async fn former(global: &GlobalStorage, named: Option<ClusterId>) -> Result<ClusterId, Error> {
-    let (objects, _) = global.readable().map_err(unavailable)?;
+    global.readable().map_err(unavailable)?;
     if let Some(named) = named {
         return Ok(named);
     }
-    let folders = call(&global.env, objects.folders()).await.map_err(unavailable)?;
-    let others: BTreeSet<ClusterId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
-    let others: Vec<ClusterId> = others.into_iter().filter(|cluster| *cluster != global.cluster.id()).collect();
-    match others.as_slice() {
+    match other_clusters(global).await.map_err(unavailable)?.as_slice() {
         [one] => Ok(*one),
         [] => Err(Error::new(Code::NotFound, "global storage holds no data of another cluster")
             .hint("check with `cairn global status` that this is the right global storage")),
@@ -38,6 +35,30 @@ pub async fn former(global: &GlobalStorage, named: Option<ClusterId>) -> Result<
                 .hint("choose one with --cluster"))
         }
     }
+}
+
+async fn other_clusters(global: &GlobalStorage) -> Result<Vec<ClusterId>, GlobalError> {
+    let (objects, _) = global.readable()?;
+    let folders = call(&global.env, objects.folders()).await?;
+    let all: BTreeSet<ClusterId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
+    Ok(all.into_iter().filter(|cluster| *cluster != global.cluster.id()).collect())
+}
+
+/// Counts the other clusters, unless this node has done so. Warns if this cluster could be their empty replacement.
+pub(crate) async fn count_other_clusters(global: &GlobalStorage) {
+    if global.other_clusters().is_some() {
+        return;
+    }
+    let state = global.cluster.now().state;
+    // The next check of global storage tries again.
+    let Ok(others) = other_clusters(global).await else { return };
+    if !others.is_empty() && state.origin.is_none() && state.segments.is_empty() {
+        tracing::warn!(
+            clusters = others.len(),
+            "global storage has data of another cluster; to continue from it, restore it before the first save: see docs/global-storage.md#restore-after-losing-every-node"
+        );
+    }
+    global.lock().other_clusters = Some(others.len() as u64);
 }
 
 /// Rebuilds a cluster's metadata from the manifests whose objects exist.

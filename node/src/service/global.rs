@@ -64,7 +64,8 @@ impl Service {
             waiting_bytes: if any { plan.bytes } else { 0 },
             oldest: oldest.filter(|_| any),
         };
-        Ok(GlobalOverview { status, unarchived_for })
+        let other_clusters = core.global.other_clusters().filter(|_| state.origin.is_none());
+        Ok(GlobalOverview { status, unarchived_for, other_clusters })
     }
 
     /// Returns the health problems of global storage that this node knows of. Its errors may name the bucket.

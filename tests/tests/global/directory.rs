@@ -447,6 +447,7 @@ fn requests_for_global_storage_fail_when_none_is_configured() {
         "lost",
         "nodes",
         "oldest_ms",
+        "other_clusters",
         "schema_version",
         "tier",
         "unarchived_ms",

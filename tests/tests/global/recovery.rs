@@ -147,12 +147,15 @@ fn new_cluster_recovers_from_manifests_alone() {
     let none = Run::of(cluster.command("n1", ["global", "backup"]).arg(&file));
     assert!(none.code != 0 && none.stderr.contains("no intact backup") && !file.exists(), "{none:?}");
 
+    let others = || cluster.cairn("n1", ["global", "status"]).expect(0).json()["other_clusters"].as_u64();
+    assert_eq!(until("the node has counted the other clusters", others), 1);
     let dry_run = cluster.cairn("n1", ["global", "adopt", "--dry-run"]).expect(0).json();
     assert_eq!((&dry_run["restored"], &dry_run["segments"]), (&json!(false), &json!(3)), "{dry_run}");
     assert_eq!(cluster.cairn("n1", ["ls"]).expect(0).json()["segments"], json!([]), "a dry run must change nothing");
     let report = cluster.cairn("n1", ["global", "adopt"]).expect(0).json();
     assert_eq!((&report["restored"], &report["segments"]), (&json!(true), &json!(3)), "{report}");
     assert_eq!(report["source"]["cluster"], lost.id, "{report}");
+    assert_eq!(others(), None);
     // The command can be repeated, and accepts an explicit cluster id.
     cluster.cairn("n2", ["global", "adopt", "--yes", "--cluster", &lost.id]).expect(0);
 

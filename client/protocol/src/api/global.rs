@@ -39,6 +39,10 @@ pub struct GlobalOverview {
     /// Age of the oldest save that global storage lacks, among the names that await an upload; zero if none does.
     /// `None` without global storage, and from a node before release 0.4.0.
     pub unarchived_for: Option<Duration>,
+    /// Number of other clusters that had data in global storage when the node first reached it. `None` if that is unknown,
+    /// or if this cluster was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_clusters: Option<u64>,
 }
 
 /// A node that has global storage configured.

@@ -8,7 +8,7 @@ use cairn_store::archive::Reach;
 use cairn_store::meta::Command;
 
 use crate::core::Core;
-use crate::global::{CheckResult, mark};
+use crate::global::{CheckResult, mark, salvage};
 
 /// Interval between checks while global storage is unreachable or read-only.
 const DOWN_EVERY: Duration = Duration::from_secs(2);
@@ -16,6 +16,8 @@ const DOWN_EVERY: Duration = Duration::from_secs(2);
 const UP_EVERY: Duration = Duration::from_secs(20);
 /// Delay before a node without global storage repeats a failed report.
 const REPORT_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(2));
+/// Time-out of the search for other clusters, which delays the next check.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time-out of a report to the cluster.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,6 +69,7 @@ pub async fn reach(core: Arc<Core>) {
             CheckResult::Nothing | CheckResult::Failure(_) => (Reach::Down(before), DOWN_EVERY),
         };
         let reported = report(&core, Some(reach)).await;
+        core.env.timeout(COUNT_TIMEOUT, salvage::count_other_clusters(&core.global)).await;
         let every = if reported { every } else { DOWN_EVERY };
         core.env.timeout(every, core.global.recheck.notified()).await;
     }
