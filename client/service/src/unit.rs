@@ -85,6 +85,17 @@ impl Unit {
         if self.exit_code().await?.is_none() { self.call("stop").slow().run().await } else { Ok(()) }
     }
 
+    /// Like [`Unit::stop`], for a unit whose processes a fence may have killed.
+    ///
+    /// In cgroup v1, systemd can miss that the last one has exited. It then waits for the unit's stop time-out, which is an
+    /// hour for PostgreSQL. A reload makes it check again.
+    pub(crate) async fn stop_after_fence(&self, slice: &Slice) -> Result<(), Report> {
+        if slice.processes().is_empty() && self.show(["ActiveState"]).await? == ["deactivating"] {
+            systemctl("daemon-reload").run().await?;
+        }
+        self.stop().await
+    }
+
     /// Returns `None` while the unit runs or restarts, as it does in an upgrade of its package.
     pub(crate) async fn exit_code(&self) -> Result<Option<u8>, Report> {
         let [state, job] = self.show(["ActiveState", "Job"]).await?;

@@ -157,7 +157,7 @@ impl Workload {
     /// Stops the copy that has run without an agent.
     pub(crate) async fn stop_unsupervised(&self) -> Result<(), Report> {
         match &self.kind {
-            Kind::Unit(unit) => unit.stop().await,
+            Kind::Unit(unit) => unit.stop_after_fence(&self.site.slice).await,
             Kind::Container(_) => Ok(()),
             Kind::Compose(project) => project.stop_ungated(&self.site.slice).await,
         }
