@@ -1,11 +1,13 @@
 //! Metadata of global storage: which versions are archived, and which objects exist.
 //!
+//! - [`history`]: the layout that stores patches instead of whole objects;
 //! - [`key`]: the layout of keys in global storage;
 //! - [`manifest`]: the description of a version that is stored beside its object.
 //!
 //! An object, the bytes of a version in global storage, is treated like any other copy: it has a [`CopyId`] that is
 //! new for each attempt, and a receipt that expires. Orphaned objects are therefore deleted by the same rule (R1).
 
+pub mod history;
 pub mod key;
 pub mod manifest;
 

@@ -53,6 +53,8 @@ impl Level {
     pub const COMMIT_LOGS: Self = Self(5);
     /// The level from which an owner can revive its expired lease.
     pub const REVIVAL: Self = Self(5);
+    /// The level from which a segment can have a history in global storage.
+    pub const HISTORIES: Self = Self(5);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(5);
 

@@ -103,6 +103,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::FirstTree { .. }
         | Command::Reattach { .. }
         | Command::Uploading { .. }
+        | Command::Import { .. }
         | Command::Deposited { .. }
         | Command::Refile { .. }
         | Command::Confirm { .. }
@@ -128,6 +129,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::Resume
         | Command::Reach { .. }
         | Command::Measured { .. }
+        | Command::MoveCursor { .. }
         | Command::LoseObject { .. }
         | Command::Renew { .. }
         | Command::Revive { .. }

@@ -25,6 +25,8 @@ impl GlobalStorage {
             cluster: self.cluster.id(),
             tier: state.tier(),
             policy: self.limits.archive,
+            layout: self.limits.layout,
+            cursors: state.cursors.clone(),
             me: Some(self.cluster.me()).filter(|_| mine),
             most: STEPS_MAX,
             busy,

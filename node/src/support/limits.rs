@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_store::archive::Policy;
+use cairn_store::archive::history::Layout;
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::disk::SMALL_BYTES_MAX;
 
@@ -56,6 +57,8 @@ pub struct Limits {
     pub scrub_rate: u64,
     /// Archive policy of segments that have none of their own.
     pub archive: Policy,
+    /// The form of the uploads.
+    pub layout: Layout,
     /// Maximum number of concurrent background uploads to global storage.
     pub archive_transfers: usize,
     /// Maximum rate of background uploads, in bytes per second.
@@ -119,6 +122,7 @@ impl Default for Limits {
             scrub_period: Duration::from_secs(7 * 24 * 3600),
             scrub_rate: 32 << 20,
             archive: Policy::Background,
+            layout: Layout::Plain,
             archive_transfers: 2,
             archive_rate: 64 << 20,
             archive_at_stop: Duration::from_secs(15),

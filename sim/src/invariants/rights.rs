@@ -54,6 +54,7 @@ fn is_permitted(state: &State, now: LogTime, who: Who, command: &Command) -> boo
 fn needs<'a>(state: &'a State, command: &'a Command) -> (&'static [Right], Option<&'a Name>) {
     let (rights, segment): (&[Right], _) = match command {
         Command::Register { name, .. } => return (&[Right::Save, Right::Claim], Some(name)),
+        Command::Import { segment, .. } => return (&[Right::Save, Right::Claim], Some(&segment.name)),
         Command::Join { .. } | Command::Admit { .. } => return (&[Right::Join], None),
         Command::Commit { commit, .. }
         | Command::Save { commit, .. }
@@ -103,6 +104,7 @@ fn is_housekeeping(command: &Command) -> bool {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }
+        | Command::MoveCursor { .. }
         | Command::Deposited { .. }
         | Command::LoseObject { .. } => true,
         _ => false,

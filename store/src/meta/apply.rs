@@ -6,6 +6,7 @@ mod archive;
 mod attributes;
 mod commit_log;
 mod copy;
+mod history;
 mod member;
 mod owner;
 mod pin;
@@ -152,6 +153,8 @@ impl State {
             Command::Access(command) => self.change_access(command),
             Command::Steer(command) => self.steer(command, now),
             Command::Report { segment, node, report, .. } => self.report(*segment, *node, *report, now),
+            Command::Import { segment, attributes, receipt } => self.import(segment, attributes.as_ref(), *receipt),
+            Command::MoveCursor { segment, from, to } => self.move_cursor(*segment, *from, *to),
             Command::Measured { node, bytes } => self.record_measured(*node, *bytes),
             Command::Uploading { segment, version, node, is_renewal } => {
                 self.uploading(*segment, *version, *node, *is_renewal)

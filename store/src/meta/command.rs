@@ -20,6 +20,7 @@ pub use self::commit_log::{Fold, LogCommand};
 pub use self::steer::{Kept, RollBack, SteerCommand};
 use crate::access::{NodeKeys, Who};
 use crate::application::Report;
+use crate::archive::history::Cursor;
 use crate::archive::{Archive, ObjectReceipt, Policy, Reach};
 use crate::attributes::Attributes;
 use crate::digest::Digest;
@@ -447,5 +448,23 @@ pub enum Command {
         epoch: Epoch,
         /// The duration of a new lease.
         span: Duration,
+    },
+    /// Registers a name with a version from its history, and without an owner (R26).
+    Import {
+        /// The segment, under a new id. It starts in the generation after its epoch.
+        segment: Box<Segment>,
+        /// The attributes of the version.
+        attributes: Option<Attributes>,
+        /// The downloaded copy.
+        receipt: Receipt,
+    },
+    /// Records the progress of a segment's history, unless another member has done so first.
+    MoveCursor {
+        /// The segment.
+        segment: SegmentId,
+        /// The cursor that the proposer saw.
+        from: Option<Cursor>,
+        /// Its replacement.
+        to: Cursor,
     },
 }

@@ -103,6 +103,11 @@ fn check_archives(state: &State, wrong: &mut Vec<String>) {
     if state.tiers.keys().any(|node| !state.members.contains_key(node)) {
         wrong.push("a node that is not a member reports access to global storage".into());
     }
+    for (id, cursor) in &state.cursors {
+        if state.segments.get(id).is_none_or(|segment| segment.head < cursor.version) {
+            wrong.push(format!("the history of segment {id} has a version that was not committed"));
+        }
+    }
     for (id, archive) in &state.archives {
         let Some(segment) = state.segments.get(id) else {
             wrong.push(format!("segment {id} has an archive but is not registered"));

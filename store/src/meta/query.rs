@@ -158,6 +158,11 @@ impl State {
         self.object_of(segment, version).is_some_and(|o| o.state == CopyState::Durable && reached(o.tier))
     }
 
+    /// Returns the newest version of a segment that its history in global storage has, or [`Version::NONE`].
+    pub fn newest_in_history(&self, segment: SegmentId) -> Version {
+        self.cursors.get(&segment).map_or(Version::NONE, |cursor| cursor.uploaded_to(self.tier()))
+    }
+
     /// Returns the standing of an object in global storage, by the same rule as for a copy.
     pub fn object_standing(&self, segment: SegmentId, version: Version, object: CopyId) -> Standing {
         let Some(found) = self.segments.get(&segment) else {

@@ -124,6 +124,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         Command::Unregister { scope: Scope::IfEmpty, .. } => Need::Nothing,
 
         Command::Register { name, .. } => Need::Register(name),
+        Command::Import { segment, .. } => Need::Register(&segment.name),
         Command::Commit { commit, .. }
         | Command::Save { commit, .. }
         | Command::SaveWith { commit, .. }
@@ -189,6 +190,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }
+        | Command::MoveCursor { .. }
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Raise { .. }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::application::Application;
+use crate::archive::history::Cursor;
 use crate::archive::{Archive, Reach, Upload};
 use crate::attributes::Attributes;
 use crate::commit_log::CommitLog;
@@ -95,6 +96,8 @@ enum Item {
     Inherited(u64),
     /// Since level 5.
     Log(SegmentId, Arc<CommitLog>),
+    /// Since level 5.
+    Cursor(SegmentId, Cursor),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -123,10 +126,10 @@ impl State {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
             self.clone();
-        let Self { attributes, labels, steering, measured, uploads, applications, logs, .. } = self.clone();
+        let Self { attributes, labels, steering, measured, uploads, applications, logs, cursors, .. } = self.clone();
         let head = Item::Head { cluster, time, revision, next_node };
         let nodes = members.len() + down.len() + removed.len() + tiers.len() + measured.len();
-        let names = segments.len() + epochs.len() + gone.len() + applications.len() + logs.len();
+        let names = segments.len() + epochs.len() + gone.len() + applications.len() + logs.len() + cursors.len();
         let beside = leases.len() + archives.len() + attributes.len() + labels.len() + steering.len() + uploads.len();
         let floor = (floor != Epoch::default()).then_some(floor);
         let (kind, level) = if level > Level::FIRST { (SNAPSHOT_KIND, Some(level)) } else { (FIRST_KIND, None) };
@@ -160,6 +163,7 @@ impl State {
             .chain(applications.into_iter().map(|(id, application)| Item::Application(id, application)))
             .chain(inherited.map(Item::Inherited))
             .chain(logs.into_iter().map(|(id, log)| Item::Log(id, log)))
+            .chain(cursors.into_iter().map(|(id, cursor)| Item::Cursor(id, cursor)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -266,6 +270,7 @@ impl Loader {
             Item::Steering(id, steering) => drop(self.state.steering.insert(id, steering)),
             Item::Tier(id, reach) => drop(self.state.tiers.insert(id, reach)),
             Item::Epoch(name, epoch) => drop(self.state.epochs.insert(name, epoch)),
+            Item::Cursor(id, cursor) => drop(self.state.cursors.insert(id, cursor)),
             Item::Gone(id, until) => self.state.remember_gone(id, until),
             Item::Answer(id, answer) => self.state.remember_answer(id, answer),
             Item::End { items } if items == self.items => {
@@ -283,6 +288,7 @@ impl Loader {
         let State { members, down, removed, origin, segments, leases, archives, tiers, names, epochs, gone, .. } =
             &self.state;
         match item {
+            Item::Cursor(id, _) => self.state.cursors.contains_key(id),
             Item::Log(id, _) => self.state.logs.contains_key(id),
             Item::Inherited(_) => self.state.inherited_mib > 0,
             Item::Origin(_) => origin.is_some(),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Grant, NodeKeys, PublicKey};
 use crate::application::Application;
+use crate::archive::history::Cursor;
 use crate::archive::{Archive, Reach, Upload};
 use crate::attributes::Attributes;
 use crate::commit_log::CommitLog;
@@ -100,6 +101,8 @@ pub struct State {
     pub tiers: OrdMap<NodeId, Reach>,
     /// The last recorded background upload of each segment. It may have expired.
     pub uploads: OrdMap<SegmentId, Upload>,
+    /// The progress of each history in global storage.
+    pub cursors: OrdMap<SegmentId, Cursor>,
     /// The bytes that the referenced copies take on each member with patched copies, as it last reported them.
     pub measured: OrdMap<NodeId, u64>,
     /// The [footprint](super::footprint) with which the cluster has finished its upgrade to level 4 or its restore,
@@ -234,6 +237,7 @@ impl State {
         self.steering.remove(&id);
         self.applications.remove(&id);
         self.uploads.remove(&id);
+        self.cursors.remove(&id);
         self.logs.remove(&id);
         self.forget_details(id, |_| false);
     }

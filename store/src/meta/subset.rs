@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use crate::archive::history::Cursor;
 use crate::archive::{Archive, Reach};
 use crate::id::{NodeId, SegmentId};
 use crate::meta::state::State;
@@ -20,6 +21,7 @@ pub struct Subset {
     tiers: OrdMap<NodeId, Reach>,
     segments: OrdMap<SegmentId, Arc<Segment>>,
     archives: OrdMap<SegmentId, Arc<Archive>>,
+    cursors: OrdMap<SegmentId, Cursor>,
     selected: OrdMap<SegmentId, Arc<Segment>>,
 }
 
@@ -31,13 +33,14 @@ impl Subset {
     }
 
     /// Returns `state` with only those [`State::segments`] that `is_selected` accepts. The condition must be the same
-    /// in every call, and depend only on the segment, its archive, the members and [`State::tiers`].
+    /// in every call, and depend only on the segment, its archive, its cursor, the members and [`State::tiers`].
     pub fn update(&mut self, state: &State, is_selected: impl Fn(&Segment) -> bool) -> State {
         if !self.has_members_of(state) {
             *self = Self { members: state.members.clone(), tiers: state.tiers.clone(), ..Self::default() };
         }
         let archived = changed(&self.archives, &state.archives).map(|(id, _)| (id, state.segments.get(&id)));
-        for (id, segment) in changed(&self.segments, &state.segments).chain(archived) {
+        let uploaded = changed(&self.cursors, &state.cursors).map(|(id, _)| (id, state.segments.get(&id)));
+        for (id, segment) in changed(&self.segments, &state.segments).chain(archived).chain(uploaded) {
             match segment.filter(|segment| is_selected(segment)) {
                 Some(segment) => self.selected.insert(id, segment.clone()),
                 None => self.selected.remove(&id),
@@ -45,6 +48,7 @@ impl Subset {
         }
         self.segments = state.segments.clone();
         self.archives = state.archives.clone();
+        self.cursors = state.cursors.clone();
         State { segments: self.selected.clone(), ..state.clone() }
     }
 }

@@ -4,12 +4,14 @@
 //! different states may upload the same version. The second object is then rejected, and deleted like any orphaned
 //! copy.
 
+pub mod history;
 pub mod lag;
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use imbl::OrdMap;
 
+use crate::archive::history::{Cursor, Layout};
 use crate::archive::{Archive, Object, Policy, Upload};
 use crate::id::{ClusterId, NodeId, SegmentId, TierId};
 use crate::segment::{CopyState, Segment, Version, VersionRecord};
@@ -39,6 +41,10 @@ pub struct Rule {
     pub tier: Option<TierId>,
     /// The default policy, for segments without their own.
     pub policy: Policy,
+    /// The form of the uploads.
+    pub layout: Layout,
+    /// The progress of the histories.
+    pub cursors: OrdMap<SegmentId, Cursor>,
     /// The member to plan for. `None` computes only the totals.
     pub me: Option<NodeId>,
     /// Maximum number of steps in a plan.
@@ -73,7 +79,7 @@ pub struct Step {
 /// The pending uploads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The uploads assigned to [`Rule::me`], oldest first.
+    /// The uploads of whole objects that are assigned to [`Rule::me`], oldest first.
     pub steps: Vec<Step>,
     /// Number of pending versions, across all members.
     pub waiting: u64,
@@ -102,6 +108,9 @@ pub fn plan<'a>(
             plan.waiting += 1;
             plan.bytes = plan.bytes.saturating_add(record.size);
             plan.oldest = Some(plan.oldest.map_or(record.created, |oldest| oldest.min(record.created)));
+            if !lacks_object(segment, *version, archive, rule) {
+                continue;
+            }
             // If the object is already uploaded, the member needs no copy.
             let put =
                 archive.and_then(|archive| archive.objects.get(version)).is_some_and(|object| is_put(object, rule));
@@ -131,7 +140,7 @@ fn first_in_new_storage(
         return None;
     }
     let newest = segment.versions.iter().rev().find(|(version, record)| {
-        waits(segment, **version, Some(archive), rule)
+        lacks_object(segment, **version, Some(archive), rule)
             && !rule.failing.contains(&(segment.id, **version))
             && uploader(sites, segment.id, record, false, rule).is_some()
     });
@@ -140,15 +149,20 @@ fn first_in_new_storage(
 
 /// Returns whether a version awaits upload to global storage.
 pub fn waits(segment: &Segment, version: Version, archive: Option<&Archive>, rule: &Rule) -> bool {
+    lacks_object(segment, version, archive, rule)
+        || (version == segment.head && history::is_behind(segment, archive, rule))
+}
+
+fn lacks_object(segment: &Segment, version: Version, archive: Option<&Archive>, rule: &Rule) -> bool {
     let object = archive.and_then(|archive| archive.objects.get(&version));
     let policy = archive.and_then(|archive| archive.policy).unwrap_or(rule.policy);
     if object.is_some_and(|object| is_whole(object, rule)) {
         return false;
     }
+    let is_selected = policy.wants(version, segment.head)
+        || (version == segment.head && has_missed_upload(segment, policy, archive, rule));
     // Regardless of the policy, an uploaded object gets its manifest, and is replaced if it or its storage is lost.
-    object.is_some_and(|object| object.cluster == rule.cluster)
-        || policy.wants(version, segment.head)
-        || (version == segment.head && has_missed_upload(segment, policy, archive, rule))
+    object.is_some_and(|object| object.cluster == rule.cluster) || (rule.layout.has_objects() && is_selected)
 }
 
 /// Returns whether the last version that `every:K` selected was removed, and neither it nor a later one is archived.
@@ -232,6 +246,8 @@ mod tests {
     fn rule() -> Rule {
         let (policy, busy) = (Policy::Background, BTreeSet::new());
         Rule {
+            layout: Layout::Plain,
+            cursors: OrdMap::new(),
             cluster: CLUSTER,
             tier: Some(TIER),
             policy,

@@ -76,7 +76,9 @@ async fn has_reached(core: &Core, targets: &BTreeMap<SegmentId, Version>) -> boo
     state.segments = targets.keys().filter_map(|id| Some((*id, state.segments.get(id)?.clone()))).collect();
     let rule = core.global.archive_rule(&state, false);
     pending(core, state.clone()).await.iter().all(|(id, version)| {
-        targets.get(id).is_none_or(|target| version > target && newest_archived(state.archive(*id), &rule) >= *target)
+        targets
+            .get(id)
+            .is_none_or(|target| version > target && newest_archived(*id, state.archive(*id), &rule) >= *target)
     })
 }
 

@@ -265,7 +265,7 @@ impl State {
     }
 
     /// Returns the highest epoch that a free name may have had (R2).
-    fn last_epoch(&self, name: &Name) -> Epoch {
+    pub(super) fn last_epoch(&self, name: &Name) -> Epoch {
         let origin = self.origin.as_ref().map(|origin| origin.floor);
         self.epochs.get(name).copied().max(origin).unwrap_or_default().max(self.floor)
     }

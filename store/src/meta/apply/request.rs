@@ -54,6 +54,8 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }
+        | Command::Import { .. }
+        | Command::MoveCursor { .. }
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Refile { .. }

@@ -111,7 +111,7 @@ impl State {
     }
 
     /// Validates a restored segment. It comes from a file, so it cannot be trusted to satisfy the invariants.
-    fn check_readmitted(&self, segment: &Segment, floor: Epoch) -> Result<(), Rejection> {
+    pub(super) fn check_readmitted(&self, segment: &Segment, floor: Epoch) -> Result<(), Rejection> {
         let Segment { versions, head, .. } = segment;
         let sound = |(version, record): (&Version, &Arc<VersionRecord>)| {
             *version != Version::NONE

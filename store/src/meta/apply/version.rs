@@ -125,8 +125,8 @@ impl State {
     }
 
     /// Applies retention (R7). Keeps the newest K versions, the newest of those that lack the fewest copies, the
-    /// newest with a copy on another node, the newest in global storage, pinned versions, the one that is being
-    /// uploaded, and those that the segment's order and rules ask for.
+    /// newest with a copy on another node, the newest in global storage, pinned versions, those that
+    /// uploads need, and those that the segment's order and rules ask for.
     pub(super) fn retain(&self, segment: &mut Segment) {
         let keep = usize::try_from(segment.keep).unwrap_or(usize::MAX);
         let mut kept: BTreeSet<Version> = segment.versions.keys().rev().take(keep).copied().collect();
@@ -144,7 +144,9 @@ impl State {
         let restored = restored.map(|(version, _)| *version).filter(|version| !kept.contains(version));
         let restored: Vec<Version> = restored.take(VERSIONS_MAX.saturating_sub(kept.len())).collect();
         kept.extend(restored);
-        for version in self.version_in_upload(segment.id).into_iter().chain(self.steered_versions(segment)) {
+        let uploaded = self.cursors.get(&segment.id).map(|cursor| cursor.version);
+        let for_uploads = self.version_in_upload(segment.id).into_iter().chain(uploaded);
+        for version in for_uploads.chain(self.steered_versions(segment)) {
             if kept.len() < VERSIONS_MAX {
                 kept.insert(version);
             }

@@ -18,6 +18,7 @@ impl Command {
             Self::Unregister { scope: Scope::IfNewest(_), .. } => Level::CONDITIONAL_REMOVAL,
             Self::Log(_) => Level::COMMIT_LOGS,
             Self::Revive { .. } => Level::REVIVAL,
+            Self::Import { .. } | Self::MoveCursor { .. } => Level::HISTORIES,
             Self::Admit { .. } => Level(3),
             // The proposer of `Raise` has confirmed that all members support it.
             Self::Raise { .. }

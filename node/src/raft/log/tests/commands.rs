@@ -399,5 +399,7 @@ fn number(command: &Command) -> usize {
         Command::FirstTree { .. } => 43,
         Command::Log(_) => 44,
         Command::Revive { .. } => 45,
+        Command::Import { .. } => 46,
+        Command::MoveCursor { .. } => 47,
     }
 }
