@@ -39,6 +39,9 @@ pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(global::backup::back_up(core.clone()));
     core.env.spawn(leader::upgrade::finish_upgrade(core.clone()));
     core.env.spawn(leader::upgrade::bar_older_programs(core.clone()));
+    if let Some(histories) = core.histories.clone().filter(|_| core.global.objects().is_some()) {
+        core.env.spawn(global::histories::start_uploaders(core.clone(), histories));
+    }
     if core.global.objects().is_some() {
         core.env.spawn(global::sweep::hold(core.clone()));
     }

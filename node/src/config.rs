@@ -4,12 +4,14 @@
 //! - `keys`: all keys and their defaults;
 //! - `values`: the unparsed values and their origins;
 //! - `address`: listen addresses and advertised addresses;
+//! - `history`: the keys and the rules of the histories in global storage;
 //! - `file_system`: the file system of `node.dir`;
 //! - `file`: reading the file, and checking the paths in it.
 
 mod address;
 mod file;
 mod file_system;
+mod history;
 mod keys;
 #[cfg(test)]
 mod tests;
@@ -29,6 +31,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 pub use address::{is_loopback, split as split_address};
 pub use file::read_text;
+pub use history::{HistoryConfig, NO_KEY, read_secrets};
 pub use keys::{ConfigKey, KEYS};
 pub use values::{Origin, Value, Values};
 
@@ -72,6 +75,8 @@ pub struct Config {
     pub limits: Limits,
     /// `global.url`. `None` if the node has no global storage.
     pub global: Option<String>,
+    /// The settings of the histories. `None` if the node writes none.
+    pub history: Option<HistoryConfig>,
     /// Text and origin of every value.
     pub values: Values,
     /// Warnings about settings that are valid but questionable.
@@ -189,7 +194,7 @@ impl Config {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
         let mut warnings = Vec::new();
-        let values = Values::gather(text, file, flags, variables, &mut warnings)?;
+        let mut values = Values::gather(text, file, flags, variables, &mut warnings)?;
         let name: NodeName = values.parse("node.name", str::parse)?;
         if name.as_str() == GLOBAL {
             let hint = "choose another name: this one is reserved for global storage";
@@ -227,6 +232,7 @@ impl Config {
                 values.wrong("global.url", &format!("invalid value: {why}"), hint)
             })?;
         }
+        let history = HistoryConfig::take(&mut values, file, global.is_some() && limits.layout.has_histories())?;
         let file = file.to_path_buf();
         Ok(Self {
             file,
@@ -241,6 +247,7 @@ impl Config {
             raft,
             limits,
             global,
+            history,
             values,
             warnings,
         })
@@ -275,7 +282,7 @@ impl Config {
         Ok(Some(Arc::new(opened?)))
     }
 
-    /// Returns the settings for starting the node.
+    /// Returns the settings for starting the node, without those that need its object store.
     ///
     /// # Errors
     /// See [`Config::profile`].
@@ -289,6 +296,7 @@ impl Config {
             http: Some(self.listen.http.clone()),
             limits: self.limits,
             raft: self.raft,
+            history: None,
         })
     }
 }
@@ -401,6 +409,7 @@ fn limits(values: &Values) -> Result<Limits, ConfigError> {
         scrub_period: values.parse("repair.scrub_every", long_span)?,
         scrub_rate: values.parse("repair.scrub_rate", rate)?,
         archive: values.parse("global.archive", str::parse)?,
+        layout: values.parse("global.layout", str::parse)?,
         archive_transfers: usize_of(values.parse("global.transfers", count)?),
         archive_rate: values.parse("global.rate", rate)?,
         archive_at_stop: values.parse("global.stop_timeout", long_span)?,

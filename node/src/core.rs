@@ -12,6 +12,7 @@ pub(crate) mod survey;
 
 use std::sync::Arc;
 
+use cairn_client_protocol::api::history::Taking;
 use cairn_client_protocol::api::{Loaded, Saved};
 use cairn_store::id::{CopyId, NodeId};
 use cairn_store::level::Level;
@@ -28,6 +29,7 @@ use crate::core::repair_jobs::RepairJobs;
 use crate::core::survey::SurveyCache;
 use crate::env::Env;
 use crate::global::GlobalStorage;
+use crate::history::{Histories, HistorySetup};
 use crate::raft::View;
 use crate::storage::Storage;
 use crate::support::jobs::Jobs;
@@ -67,6 +69,8 @@ pub struct Core {
     pub logs: Arc<Logs>,
     /// Global storage.
     pub global: Arc<GlobalStorage>,
+    /// The histories in global storage. `None` in the plain layout, or without global storage.
+    pub histories: Option<Arc<Histories>>,
     /// Transfers of payloads.
     pub transfers: Arc<Transfers>,
     /// Tasks that this node runs for repairs and uploads.
@@ -87,6 +91,10 @@ pub struct Requests {
     pub saves: Arc<Jobs<Saved>>,
     /// Running and recently finished loads.
     pub loads: Arc<Jobs<Loaded>>,
+    /// Running and recently finished takes of histories.
+    pub takes: Arc<Jobs<Taking>>,
+    /// Running and recently finished reads and releases of histories.
+    pub history_transfers: Arc<Jobs<()>>,
     /// Per-name locks that allow one save at a time.
     pub names: Turns<Name>,
     /// Permits for requests that scan all segments.
@@ -97,13 +105,23 @@ pub struct Requests {
 
 impl Core {
     /// Builds the other parts on top of `cluster`. `foreign` lists the local copies that belong to other clusters.
-    pub fn new(env: Env, limits: Limits, supports: Level, cluster: Cluster, foreign: Vec<CopyId>) -> Self {
+    pub fn new(
+        env: Env,
+        limits: Limits,
+        supports: Level,
+        cluster: Cluster,
+        foreign: Vec<CopyId>,
+        history: Option<HistorySetup>,
+    ) -> Self {
         let metrics = Metrics::default();
         let cluster = Arc::new(cluster);
         let gate = Arc::new(Gate::new(env.clone(), limits, cluster.clone()));
         let storage = Arc::new(Storage::new(env.clone(), limits, metrics.clone(), cluster.clone(), foreign));
         let global =
             Arc::new(GlobalStorage::new(env.clone(), limits, metrics.clone(), cluster.clone(), storage.clone()));
+        let histories = history.map(|setup| {
+            Arc::new(Histories::new(env.clone(), cluster.clone(), storage.clone(), global.clone(), setup))
+        });
         let logs = Arc::new(Logs::new(env.clone(), limits, cluster.clone(), storage.clone()));
         let transfers = Arc::new(Transfers::new(
             env.clone(),
@@ -118,6 +136,8 @@ impl Core {
         let requests = Requests {
             saves: Arc::default(),
             loads: Arc::default(),
+            takes: Arc::default(),
+            history_transfers: Arc::default(),
             names: Turns::default(),
             scanning: Arc::new(Semaphore::new(SCANS_MAX)),
             pinging: Semaphore::new(PINGS_MAX),
@@ -134,6 +154,7 @@ impl Core {
             storage,
             logs,
             global,
+            histories,
             transfers,
             remote_tasks,
             requests,

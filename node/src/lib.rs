@@ -22,6 +22,7 @@
 //! - [`storage`]: local storage: room, creation and verification of copies, and handling of disk errors;
 //! - [`commit_log`]: the logs that make the fsyncs of `--sync` durable;
 //! - [`global`]: this node's access to global storage;
+//! - [`history`]: writes and imports the histories in global storage;
 //! - [`transfer`]: the data plane, which moves versions between nodes and global storage.
 //!
 //! **The running node**
@@ -39,6 +40,7 @@ pub mod core;
 pub mod env;
 pub mod fsck;
 pub mod global;
+pub mod history;
 pub mod node;
 pub mod raft;
 pub mod service;

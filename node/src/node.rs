@@ -24,6 +24,7 @@ use crate::cluster::network::Network;
 use crate::core::Core;
 use crate::env::catalogue::Held;
 use crate::env::{Env, Listener, seeded};
+use crate::history::HistorySetup;
 use crate::raft::machine::Machine;
 use crate::raft::types::{LogId, Vote};
 use crate::raft::{Raft, Types, View};
@@ -50,6 +51,8 @@ pub struct Settings {
     pub raft: RaftTimes,
     /// The highest level that this program supports. Only the simulation lowers it, to imitate an older release.
     pub supports: Level,
+    /// The settings of the histories in global storage, if this node has any.
+    pub history: Option<HistorySetup>,
 }
 
 /// Raft's timing and snapshot settings.
@@ -177,7 +180,7 @@ impl Node {
         let NodeParts { raft, view, links, foreign, logs, services, data, http } = parts;
         let limits = settings.limits;
         let cluster = Cluster::new(env.clone(), limits, identity, settings.profile, raft, view, links);
-        let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign));
+        let core = Arc::new(Core::new(env, limits, settings.supports, cluster, foreign, settings.history.clone()));
         core.logs.recover(logs);
         for listener in services {
             core.env.spawn(serve(core.clone(), listener, Port::Rpc));

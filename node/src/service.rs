@@ -9,6 +9,7 @@
 //! - [`members`]: requests about members; [`access`]: manages keys;
 //! - [`global`]: the status of global storage; [`repairs`]: running, planned and stuck repairs;
 //! - [`apps`]: the states and alarms of applications; `survey`: the problems of all segments;
+//! - `history`: takes, reads and releases the histories in global storage;
 //! - [`recovery`]: restoring another cluster's metadata;
 //! - [`step`]: commands that the cluster applies once per request;
 //! - [`errors`]: translates rejections of the state machine into errors of the public API.
@@ -20,6 +21,7 @@ mod dispatch;
 pub mod errors;
 pub mod global;
 mod guard;
+mod history;
 pub mod http;
 pub mod listen;
 pub mod load;

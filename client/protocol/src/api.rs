@@ -16,6 +16,7 @@ mod cluster;
 mod error;
 pub mod file;
 mod global;
+pub mod history;
 mod member;
 mod recovery;
 mod segment;

@@ -253,6 +253,9 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
     crc32c::crc32c(bytes).to_le_bytes()
 }
 
+/// The variable with the key file of the histories in global storage, or with the text of that file.
+pub const GLOBAL_KEY_VARIABLE: &str = "CAIRN_GLOBAL_KEY";
+
 /// Returns the value of [`KEY_VARIABLE`], for [`Key::read`]. An empty variable counts as unset.
 pub fn named_file() -> Option<PathBuf> {
     path_in(KEY_VARIABLE)

@@ -7,6 +7,7 @@
 //!   output; [`progress`]: reports on saves and loads;
 //! - [`claim`]: ownership; [`orders`]: rules, moves and rollbacks; `apps`: the status of applications;
 //! - [`watch`]: follows committed changes; [`standby`]: keeps a node's copy up to date with them;
+//! - [`history`]: takes, reads and releases a history in global storage;
 //! - [`backup`]: backs up a cluster's metadata, and restores it; `keys`: manages keys;
 //! - [`short`]: the remaining requests, one method each; [`v0_1`]: the methods of release 0.1.0.
 
@@ -17,6 +18,7 @@ pub mod commit_log;
 pub mod connection;
 pub mod deliver;
 pub mod fetch;
+pub mod history;
 pub(crate) mod keys;
 pub mod load;
 pub mod orders;

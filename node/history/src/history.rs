@@ -1,6 +1,8 @@
 //! The place of one name in the store: its keys, its head and its listing.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_store::name::Name;
@@ -17,10 +19,14 @@ use crate::format::step::Step;
 use crate::host::{Host, Tag};
 use crate::plan::{self, Listing, Routes};
 
+/// The directory of all histories.
+pub const FOLDER: &str = "names";
 const HEAD: &str = "head";
 const PROBE: &str = "probe";
 /// Maximum number of objects of one name: three months of one upload a second.
 const OBJECTS_MAX: usize = 1 << 23;
+/// Precision of a store's time stamps, in milliseconds.
+const STAMP_MS: u64 = 1000;
 
 /// A handle to the history of one name.
 #[derive(Clone)]
@@ -35,14 +41,28 @@ pub struct History {
 pub struct Found {
     /// Its content.
     pub head: Head,
-    pub(crate) tag: Tag,
+    /// The store's name for that content.
+    pub tag: Tag,
 }
 
 impl History {
     /// Creates the handle, without a request.
     pub fn new(host: Arc<dyn Host>, secrets: Secrets, name: &Name) -> Self {
         // No name has this character, so no name's directory is inside another's.
-        Self { host, secrets, folder: format!("names/{}", name.as_str().replace('/', "=")) }
+        Self { host, secrets, folder: format!("{FOLDER}/{}", name.as_str().replace('/', "=")) }
+    }
+
+    /// Returns the names that have objects in a store.
+    pub async fn names(host: &dyn Host) -> Result<BTreeSet<Name>, Error> {
+        let name_of = |key: &str| {
+            key.split('/')
+                .nth(1)
+                .filter(|_| !key.ends_with(PROBE) && !key.ends_with(".lock"))?
+                .replace('=', "/")
+                .parse::<Name>()
+                .ok()
+        };
+        host.list(FOLDER, "").try_filter_map(|entry| std::future::ready(Ok(name_of(&entry.key)))).try_collect().await
     }
 
     /// Reads the head. Returns `None` only if the name has no objects either.
@@ -72,6 +92,15 @@ impl History {
             Some(_) => Err(Error::Unconditional),
             None => Ok(()),
         }
+    }
+
+    /// Returns a lower bound on the time from the head's last change to the last probe, by the store's clock.
+    pub async fn age_at_probe(&self) -> Result<Duration, Error> {
+        // The names of all steps sort before this key.
+        let entries: Vec<_> = self.host.list(&self.folder, &self.key("a")).try_collect().await?;
+        let stamp = |name| entries.iter().find(|entry| entry.key == self.key(name)).map(|entry| entry.modified.0);
+        let age = stamp(PROBE).zip(stamp(HEAD)).map_or(0, |(probe, head)| probe.saturating_sub(head));
+        Ok(Duration::from_millis(age.saturating_sub(STAMP_MS)))
     }
 
     /// Lists all objects, and then reads the head, which therefore knows each of their writers.

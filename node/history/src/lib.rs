@@ -15,11 +15,12 @@
 //! 4. **Sweep.** It lists, then confirms, and then deletes listed objects. The confirmation proves that no successor had
 //!    written any of them.
 //!
-//! No step depends on a clock. The caller decides whether it may take a head.
+//! No step depends on a clock. A [`Tip`] says whether a cluster may take a head.
 //!
 //! - [`mod@format`]: the stored bytes, which `FORMAT.md` specifies; [`host`]: all IO;
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
 //! - `history`: one name's head and listing; `upload`, `download`: one object;
+//! - `succession`: which cluster may continue a history;
 //! - `writer`, `restore`, `verify`: the operations.
 
 mod changes;
@@ -30,6 +31,7 @@ mod history;
 pub mod host;
 mod plan;
 mod restore;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -38,8 +40,9 @@ mod writer;
 
 pub use changes::{Parent, Snapshot};
 pub use error::Error;
-pub use history::{Found, History};
+pub use history::{FOLDER, Found, History};
 pub use plan::Choice;
 pub use restore::Restore;
+pub use succession::{Admission, Tip};
 pub use verify::{Verified, verify};
 pub use writer::Writer;

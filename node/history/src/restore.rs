@@ -110,7 +110,7 @@ impl Search {
         Ok(())
     }
 
-    /// Reads the head anew for each path, because a sweep may have deleted the previous one.
+    /// Reads the head again for each path, because a sweep may have deleted the previous one.
     async fn path(&self) -> Result<Vec<Step>, Error> {
         let history = &self.history;
         if self.choice == Choice::Newest && self.avoided.is_empty() {

@@ -21,7 +21,7 @@ use crate::changes::{Parent, Snapshot, Span};
 use crate::download::{CONCURRENT_OBJECTS, Download};
 use crate::error::Error;
 use crate::format::flaw::Flaw;
-use crate::format::head::{Head, Terms};
+use crate::format::head::{Head, Hold, Terms};
 use crate::format::preface::Preface;
 use crate::format::secrets::Secret;
 use crate::format::step::{Step, end_of};
@@ -45,8 +45,13 @@ pub struct Writer {
 
 impl Writer {
     /// Takes the head that [`History::head`] has returned. Fails with [`Error::Taken`] if it has changed since.
-    pub async fn take(history: &History, found: Option<Found>, terms: Terms) -> Result<Self, Error> {
-        let path = match &found {
+    pub async fn take(history: &History, mut found: Option<Found>, terms: Terms) -> Result<Self, Error> {
+        let path = match &mut found {
+            Some(Found { head, .. }) if head.terms.hold == Hold::Removed => {
+                head.ends.clear();
+                head.pins.clear();
+                Vec::new()
+            }
             Some(found) => history.newest_path(&found.head).await?,
             None => Vec::new(),
         };
@@ -60,6 +65,11 @@ impl Writer {
             chain: chain.into(),
             upkeep: AsyncMutex::default(),
         })
+    }
+
+    /// Returns the writer's number.
+    pub fn number(&self) -> u32 {
+        self.number
     }
 
     /// Returns the newest uploaded version, which is the parent of the next.
@@ -105,9 +115,9 @@ impl Writer {
         Err(Error::Broken { version, why: format!("the object of version {damaged} is unusable"), intact: None })
     }
 
-    /// Replaces the terms. They may apply even after an error.
-    pub async fn set_terms(&self, terms: Terms) -> Result<(), Error> {
-        self.write_head(|head| head.terms = terms).await.map(drop)
+    /// Changes the terms. They may apply even after an error.
+    pub async fn change_terms(&self, change: impl FnOnce(&mut Terms)) -> Result<(), Error> {
+        self.write_head(|head| change(&mut head.terms)).await.map(drop)
     }
 
     /// Keeps a version until it is unpinned. Refuses one that has expired, because a sweep may be deleting it.

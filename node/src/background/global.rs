@@ -1,12 +1,14 @@
 //! Loops that fill and clean global storage.
 //!
 //! - [`reach`]: checks whether this node can reach it;
-//! - [`archive`]: uploads versions; [`backup`]: uploads metadata backups;
+//! - [`archive`]: uploads whole versions; [`histories`]: starts the uploads of patches;
+//! - [`backup`]: uploads metadata backups;
 //! - [`finish`]: waits for the uploads before the node stops;
-//! - [`sweep`]: the only code that deletes versions from it.
+//! - [`sweep`]: the only code that deletes whole versions from it.
 
 pub mod archive;
 pub mod backup;
 pub mod finish;
+pub mod histories;
 pub mod reach;
 pub mod sweep;

@@ -91,6 +91,10 @@ impl Values {
         })
     }
 
+    pub(super) fn hide(&mut self, key: &'static str) {
+        self.values.entry(key).and_modify(|value| value.text = "(secret)".into());
+    }
+
     pub(super) fn text(&self, key: &str) -> Result<&str, ConfigError> {
         self.get(key).map(|value| value.text.as_str())
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::{Error, GlobalOverview, GlobalStatus, TierNode};
+use cairn_store::archive::history::CursorState;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
 use cairn_store::meta::State;
@@ -11,6 +12,7 @@ use futures::StreamExt;
 
 use super::Service;
 use crate::cluster::planning::{backlog, unarchived_for};
+use crate::core::Core;
 use crate::core::survey::Survey;
 use crate::raft::rpc::{self, GlobalReport};
 
@@ -79,6 +81,7 @@ impl Service {
             return if former > 0 { vec![reason] } else { Vec::new() };
         }
         let mut reasons = Vec::from_iter(core.global.sweep_problem());
+        reasons.extend(history_reasons(core, state, with_names));
         if former > 0 && state.tier().is_some() {
             reasons.push(format!("global storage has a new id, and {former} versions have not been uploaded again"));
         }
@@ -111,6 +114,18 @@ impl Service {
     }
 }
 
+fn history_reasons(core: &Core, state: &State, with_names: bool) -> impl Iterator<Item = String> {
+    let mut superseded = state.cursors.iter().filter(|(_, cursor)| cursor.state == CursorState::Superseded);
+    let taken = superseded.find_map(|(id, _)| state.segments.get(id)).map(|segment| {
+        let name = if with_names { segment.name.as_str() } else { "a name" };
+        format!("{name} is not uploaded, because its history belongs to another state: see docs/bucket.md#clusters")
+    });
+    let failure = core.histories.as_ref().and_then(|histories| histories.failure());
+    taken
+        .into_iter()
+        .chain(failure.map(|why| if with_names { why } else { "this node cannot write a history".into() }))
+}
+
 /// Totals of the objects in global storage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
@@ -122,6 +137,15 @@ struct Totals {
 impl Totals {
     fn of(state: &State) -> Self {
         let mut totals = Self::default();
+        let tier = state.tier();
+        for (id, cursor) in
+            state.cursors.iter().filter(|(id, cursor)| state.object_of(**id, cursor.version).is_none())
+        {
+            if let Some(record) = state.version(*id, cursor.uploaded_to(tier)) {
+                totals.objects += 1;
+                totals.bytes = totals.bytes.saturating_add(record.size);
+            }
+        }
         for (id, archive) in &state.archives {
             for (version, object) in &archive.objects {
                 let record = state.version(*id, *version);

@@ -109,7 +109,7 @@ impl Meter {
         self.total.store(total, Ordering::Relaxed);
     }
 
-    fn progress<T>(&self) -> Progress<T> {
+    pub(crate) fn progress<T>(&self) -> Progress<T> {
         let (done, ticks) = (self.done(), self.ticks.load(Ordering::Relaxed));
         Progress::Running { done, total: self.total.load(Ordering::Relaxed), steps: done.saturating_add(ticks) }
     }

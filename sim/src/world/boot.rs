@@ -11,8 +11,10 @@ use cairn_client_requests::connection::Client;
 use cairn_node::cluster::identity::Identity;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::env::{Env, Objects};
+use cairn_node::history::{HistoryRole, HistorySetup};
 use cairn_node::node::{Node, Settings};
 use cairn_node::support::stop::Fault;
+use cairn_node_history::format::secrets::Secrets;
 use cairn_store::access::NodeKeys;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
@@ -83,6 +85,7 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
         rpc: vec![profile.rpc.clone()],
         data: profile.data.clone(),
         http: None,
+        history: env.objects.clone().filter(|_| spec.limits.layout.has_histories()).map(history_setup),
         profile,
         limits: spec.limits,
         raft: spec.raft,
@@ -96,6 +99,18 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
         }
     });
     Ok(node.run().await?)
+}
+
+fn history_setup(objects: Arc<dyn Objects>) -> HistorySetup {
+    let every = Duration::from_millis(500);
+    HistorySetup {
+        objects,
+        secrets: Secrets::UNENCRYPTED,
+        role: HistoryRole::Member,
+        every,
+        retain_within: None,
+        retain_daily: None,
+    }
 }
 
 /// The cluster refused the node because its program is too old.

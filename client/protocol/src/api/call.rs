@@ -64,6 +64,12 @@ macro_rules! with_calls {
             agent::ShowSituation => "show_situation" -> api::agent::Situation, reads;
             agent::ShowFormerOwner => "show_former_owner" -> api::agent::FormerOwner, reads;
 
+            // Histories in global storage
+            history::TakeHistory => "take_history" -> Progress<api::history::Taking>, changes;
+            history::ReadHistory => "read_history" -> Progress<()>, changes;
+            history::ShowHistory => "show_history" -> api::history::HistoryStatus, reads;
+            history::ReleaseHistory => "release_history" -> Progress<()>, changes;
+
             // Rules and orders
             steer::ShowSteering => "show_steering" -> api::steer::Steered, reads;
             steer::SetRule => "set_rule" -> Rules, changes;

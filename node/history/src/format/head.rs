@@ -40,6 +40,24 @@ pub struct Terms {
     pub epoch: Epoch,
     /// The versions to keep beside the newest.
     pub retention: Retention,
+    /// The condition under which another cluster may take the head.
+    #[serde(default)]
+    pub hold: Hold,
+}
+
+/// A writer's claim to its head.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hold {
+    /// It never expires, so that the idle names of a cluster cost no requests.
+    #[default]
+    Permanent,
+    /// It ends once the head has been unchanged for this number of milliseconds.
+    LeaseMs(u64),
+    /// The writer has stopped.
+    Released,
+    /// The name was removed. Its versions stay readable until the next writer begins a new history.
+    Removed,
 }
 
 impl Head {

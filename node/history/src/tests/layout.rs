@@ -9,7 +9,7 @@ use cairn_store::steering::Retention;
 use cairn_store::time::WallTime;
 use futures::executor::block_on;
 
-use super::machine::{Machine, history, load, noise, snapshot, terms};
+use super::machine::{Machine, history, load, noise, snapshot};
 use super::memory::Memory;
 use crate::{Choice, Error, Parent};
 
@@ -118,7 +118,7 @@ fn sweep_keeps_the_paths_of_recent_daily_and_pinned_versions() {
     assert_eq!(machine.versions(), [1, 2, 3, 33, 65, 66, 67, 97, 98, 99, 100]);
     assert_eq!(machine.store.shelf().objects.len(), 11 + 1);
     block_on(machine.writer.unpin(Version(3))).unwrap();
-    block_on(machine.writer.set_terms(terms(Retention::default()))).unwrap();
+    block_on(machine.writer.change_terms(|terms| terms.retention = Retention::default())).unwrap();
     block_on(machine.writer.sweep()).unwrap();
     assert_eq!(machine.versions(), [1, 33, 65, 97, 98, 99, 100]);
 }

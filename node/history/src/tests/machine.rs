@@ -22,7 +22,13 @@ pub(super) fn history(store: &Memory, secrets: &[u8]) -> History {
 }
 
 pub(super) fn terms(retention: Retention) -> Terms {
-    Terms { cluster: ClusterId(Uuid::nil()), segment: SegmentId(Uuid::nil()), epoch: Epoch(1), retention }
+    Terms {
+        cluster: ClusterId(Uuid::nil()),
+        segment: SegmentId(Uuid::nil()),
+        epoch: Epoch(1),
+        retention,
+        hold: Default::default(),
+    }
 }
 
 pub(super) fn snapshot(version: Version, created_ms: u64, bytes: &[u8]) -> Snapshot {

@@ -19,7 +19,8 @@ const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Takes periodic backups until the node stops.
 pub async fn back_up(core: Arc<Core>) {
-    let Some(objects) = core.global.objects() else { return };
+    // A backup is not encrypted, and would show the labels and attributes that a history hides.
+    let Some(objects) = core.global.objects().filter(|_| core.limits.layout.has_objects()) else { return };
     let mut due = core.env.clock.now() + core.limits.backup_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
         core.env.clock.sleep(core.limits.work).await;

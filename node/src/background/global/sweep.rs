@@ -135,7 +135,13 @@ async fn pass(core: &Core, objects: &dyn Objects, seen: &mut BTreeMap<Stem, LogT
     while let Some(one) = call(&core.env, async { tried.try_next().await }).await? {
         call(&core.env, objects.delete(&one.key)).await?;
     }
-    match call(&core.env, objects.delete_leftovers(&cluster.to_string())).await {
+    let leftovers = async {
+        if core.histories.is_some() {
+            objects.delete_leftovers(cairn_node_history::FOLDER).await?;
+        }
+        objects.delete_leftovers(&cluster.to_string()).await
+    };
+    match call(&core.env, leftovers).await {
         // The walk of a large directory continues after the time-out.
         Err(GlobalError::Silent) => Ok(()),
         ended => ended,

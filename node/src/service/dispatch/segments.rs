@@ -3,6 +3,7 @@
 use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowFormerOwner, ShowSituation};
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
+use cairn_client_protocol::api::history::{ReadHistory, ReleaseHistory, ShowHistory, TakeHistory};
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
 use cairn_client_protocol::api::{
@@ -220,5 +221,34 @@ impl Handle for ShowSituation {
     async fn handle(self, service: &Service) -> Reply<Self> {
         let asked = Asked::new("show situation", &[Right::Claim]).on(&self.name);
         service.guard(asked, service.show_situation(self)).await
+    }
+}
+
+impl Handle for TakeHistory {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let right: &[Right] =
+            if self.options.force || self.options.replace { &[Right::Operate] } else { &[Right::Claim] };
+        let asked = service.change_of("take history", right, &self.name, &mut self.request).polled();
+        service.guard(asked, service.take_history(self)).await
+    }
+}
+
+impl Handle for ReadHistory {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("read history", &[Right::Operate], &self.name, &mut self.request).polled();
+        service.guard(asked, service.read_history(self)).await
+    }
+}
+
+impl Handle for ShowHistory {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        service.guard(Asked::operate("show history", &self.name), service.show_history(&self.name)).await
+    }
+}
+
+impl Handle for ReleaseHistory {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("release history", &[Right::Operate], &self.name, &mut self.request).polled();
+        service.guard(asked, service.release_history(self)).await
     }
 }

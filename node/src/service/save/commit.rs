@@ -8,7 +8,7 @@ use cairn_store::crash_point;
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, Commit, Outcome, Request, State};
 use cairn_store::plan::lag::runs_ahead;
-use cairn_store::segment::{KEEP_UNCHANGED, Kind, Version};
+use cairn_store::segment::{Ack, KEEP_UNCHANGED, Kind, Version};
 
 use super::transfer::Replication;
 use super::{Save, Target};
@@ -37,6 +37,7 @@ impl Save {
         let leaves_keep = self.details.keep_as_before
             && target.head != Version::NONE
             && core.cluster.links.level() >= Level::TRIMMING;
+        let ack = transfer.ack();
         let commit = Commit {
             segment: target.segment,
             owner: core.me(),
@@ -46,7 +47,7 @@ impl Save {
             digest: table.digest(),
             receipts: transfer.receipts(),
             wanted: request.replicas,
-            ack: transfer.ack(),
+            ack: if ack == Ack::Global && !core.limits.layout.has_objects() { Ack::Local } else { ack },
             keep: if leaves_keep { KEEP_UNCHANGED } else { target.keep },
             labels: request.labels.clone(),
         };
@@ -82,7 +83,7 @@ impl Save {
             digest,
             owner: Some(core.cluster.profile.name.clone()),
             replicas,
-            ack: commit.ack,
+            ack,
             bytes_sent: meter.transferred(),
             archived: false,
         })

@@ -1,4 +1,5 @@
 //! Saves with `--ack global`: the object is uploaded before the commit, and its manifest before the acknowledgement.
+//! A history takes only committed versions, so its whole upload follows the commit.
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use crate::core::Core;
 use crate::global::GlobalError;
 use crate::global::upload::deposit;
 use crate::raft::rpc::{RemoteTask, Report};
+use crate::service::history::retry;
 use crate::transfer::archive::archive;
 
 impl Save {
@@ -30,6 +32,9 @@ impl Save {
             return Ok(());
         }
         core.global.wait_for_first_check().await;
+        if core.limits.layout.has_histories() && !core.global.is_writable_by(state, core.me()) {
+            return Err(self.nobody_reaches("a history needs it on the node that saves"));
+        }
         if core.global.is_writable_by(state, core.me()) || archivist_for(core, state, wish).is_some() {
             return Ok(());
         }
@@ -49,7 +54,7 @@ impl Save {
     /// The upload failed. Nothing is committed.
     pub(super) async fn deposit(&self, transfer: &mut Replication) -> Result<Option<ObjectReceipt>, Error> {
         let Self { core, request, meter, .. } = self;
-        if request.ack != Ack::Global {
+        if request.ack != Ack::Global || !core.limits.layout.has_objects() {
             return Ok(None);
         }
         let not_reached = |error: GlobalError| error.not_reached(&request.name);
@@ -73,6 +78,23 @@ impl Save {
         }
     }
 
+    /// Confirms a committed version, or a later one, in its history.
+    async fn flush_history(&self, state: &State, saved: &Saved) -> Result<(), Error> {
+        let Self { core, request, meter, .. } = self;
+        let flushed = match core.histories.as_ref().zip(state.segments.get(&saved.segment)) {
+            Some((histories, segment)) => {
+                let uploader = histories.uploader(segment);
+                meter.while_queued(&core.env, retry(&core.env, request.wait, &|| Box::pin(uploader.flush()))).await
+            }
+            None => Err(Error::new(Code::Conflict, "the name was removed, or this node has no global storage")),
+        };
+        flushed.map_err(|error| {
+            let message =
+                format!("version {} of {} is saved, but not in global storage: {error}", saved.version, saved.name);
+            Error { message, ..error }.unknown()
+        })
+    }
+
     /// Returns `saved`. With `--ack global`, first makes sure that the version is published in global storage.
     ///
     /// # Errors
@@ -83,7 +105,10 @@ impl Save {
         }
         let Self { core, request, meter, .. } = self;
         let state = core.cluster.read(self.deadline()).await.map_err(Error::unknown)?.state;
-        if is_archived(&state, saved.segment, saved.version) {
+        if core.limits.layout.has_histories() {
+            self.flush_history(&state, &saved).await?;
+        }
+        if !core.limits.layout.has_objects() || is_archived(&state, saved.segment, saved.version) {
             return Ok(Saved { archived: true, ..saved });
         }
         let done = match archivist(core, &state, saved.segment, saved.version) {

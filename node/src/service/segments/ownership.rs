@@ -20,6 +20,7 @@ use crate::service::step::{propose_step, until};
 impl Service {
     pub(crate) async fn claim_here(&self, request: ClaimRequest) -> Result<Claimed, Error> {
         let deadline = self.deadline(request.wait);
+        self.renew_head(&request.name).await?;
         let mut reply = self.propose_claim(&request, deadline).await?;
         if reply == Err(Rejection::LogOpen) {
             self.close_log_of(&request.name, deadline).await?;
@@ -92,6 +93,7 @@ impl Service {
     async fn register(&self, request: &ClaimRequest, kind: Kind, deadline: Duration) -> Result<State, Error> {
         let (core, name) = (&self.core, &request.name);
         core.storage.check_restored().await?;
+        self.check_no_history(name).await?;
         let step = request.request.step(&format!("register {name} {}", core.me()));
         let (segment, owner) = (SegmentId(core.env.uuid()), core.me());
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
@@ -125,6 +127,7 @@ impl Service {
 
     pub(crate) async fn renew_lease(&self, request: RenewRequest) -> Result<Duration, Error> {
         let RenewRequest { request: id, wait, name, epoch } = request;
+        self.renew_head(&name).await?;
         let what = format!("renew {epoch}");
         let renew = |request, segment| Command::Renew { request, segment, epoch };
         match self.change(&name, id, &what, wait, renew).await? {
@@ -135,6 +138,7 @@ impl Service {
 
     pub(crate) async fn revive_lease(&self, request: ReviveLease) -> Result<Duration, Error> {
         let ReviveLease { request: id, wait, name, segment, epoch, span } = request;
+        self.renew_head(&name).await?;
         let revive = |request, _| Command::Revive { request, segment, epoch, span };
         match self.change(&name, id, &format!("revive {epoch}"), wait, revive).await? {
             Outcome::Renewed { span } => Ok(span),
@@ -170,9 +174,13 @@ impl Service {
         wait: Duration,
     ) -> Result<(), Error> {
         let what = format!("remove {scope:?}");
+        let segment = self.core.now().state.by_name(name).cloned();
         self.change(name, id, &what, wait, |request, segment| Command::Unregister { request, segment, scope })
-            .await
-            .map(drop)
+            .await?;
+        if let Some(segment) = segment.filter(|_| !matches!(scope, Scope::Version(_))) {
+            self.end_history(&segment).await;
+        }
+        Ok(())
     }
 
     pub(crate) async fn pin_version(&self, request: PinRequest) -> Result<(), Error> {

@@ -53,6 +53,9 @@ fn check_files(config: &Config) -> Result<Vec<String>, Failure> {
     // This reads the files with the credentials of global storage, and connects to nothing. A failure is only a
     // warning, because the service may have variables that this shell lacks.
     let mut warnings = Vec::from_iter(config.objects().err().map(|error| error.message));
+    if let Some((history, objects)) = config.history.as_ref().zip(config.objects().ok().flatten()) {
+        history.setup(objects)?;
+    }
     if let Err(failure) = SharedSecret::read(config) {
         let failure = invalid("cluster.secret_file", failure);
         if matches!(identity(&config.dir), Ok(None)) {

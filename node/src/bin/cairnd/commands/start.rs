@@ -13,7 +13,8 @@ use cairn_node::core::Core;
 use cairn_node::env::Env;
 use cairn_node::env::catalogue::SledCatalogue;
 use cairn_node::env::real::{SocketNet, SystemClock, SystemRng, TokioSpawn};
-use cairn_node::node::Node;
+use cairn_node::history::HistoryRole;
+use cairn_node::node::{Node, Settings};
 use cairn_node::raft::log::{LogTuning, WalLog};
 use cairn_node::support::stop::Fault;
 use cairn_store::disk::Disk;
@@ -112,6 +113,13 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     // Never drop the catalogue: sled writes on drop, and panics if the disk fails.
     std::mem::forget(catalogue.clone());
     let ring = Keyring::read(&folder.disk).map_err(unusable)?;
+    let objects = config.objects()?;
+    let history =
+        config.history.as_ref().zip(objects.clone()).map(|(history, objects)| history.setup(objects)).transpose()?;
+    let purpose = history.as_ref().map_or(HistoryRole::Member, |history| history.role);
+    let mut settings = Settings { history, ..config.settings()? };
+    // An embedded node serves only its own command, and other users must not read its status.
+    settings.http.take_if(|_| purpose != HistoryRole::Member);
     let env = Env {
         clock: Arc::new(SystemClock::default()),
         rng: Arc::new(SystemRng::default()),
@@ -119,13 +127,13 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         net: Arc::new(sockets(config, ring.as_ref())),
         disk: Arc::new(Disk::open(folder.disk.dir()).map_err(unusable)?),
         catalogue,
-        objects: config.objects()?,
+        objects: objects.filter(|_| purpose != HistoryRole::Reader),
         boot_id: cairn_store::proc::read("sys/kernel/random/boot_id").ok().and_then(|id| id.parse().ok()),
     };
     let publisher = Publisher::new(config, identity.incarnation);
     publisher.prepare(ring.as_ref());
     let node = tokio::select! {
-        started = Node::start(config.settings()?, identity, env, log) => started.map_err(unusable)?,
+        started = Node::start(settings, identity, env, log) => started.map_err(unusable)?,
         _ = signals.next() => return Ok(()),
     };
     tokio::spawn(announce(node.core.clone(), config.clone()));

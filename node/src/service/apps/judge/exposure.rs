@@ -51,7 +51,10 @@ pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs)
     let is_other_machine = |node| state.is_up(node) && !judge.share_machine(node, owner);
     let is_in_storage =
         |object: &Object| object.is_whole() && state.tiers.values().any(|reach| reach.known() == Some(object.tier));
-    let unarchived = bound(&|version, _| state.object_of(segment.id, version).is_some_and(is_in_storage));
+    let unarchived = bound(&|version, _| {
+        version <= state.newest_in_history(segment.id)
+            || state.object_of(segment.id, version).is_some_and(is_in_storage)
+    });
     Exposure {
         unsaved: Some(unsaved),
         unreplicated: bound(&|_, record| record.is_elsewhere(Some(owner), is_other_machine)),

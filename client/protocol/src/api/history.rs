@@ -1,0 +1,128 @@
+//! The requests about a name's history in global storage. They need release 0.4.0.
+
+use std::time::Duration;
+
+use cairn_store::id::{ClusterId, RequestId, SegmentId};
+use cairn_store::name::Name;
+use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+/// Makes the cluster the writer of a history. Imports the newest version, unless the cluster's segment continues it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakeHistory {
+    /// The id under which the work is polled.
+    pub request: RequestId,
+    /// The name.
+    pub name: Name,
+    /// The caller's choices.
+    pub options: TakeOptions,
+    /// The tag of a head that the caller has seen unchanged for its whole lease.
+    pub expired: Option<String>,
+    /// Time for which the node retries.
+    pub wait: Duration,
+}
+
+/// The choices of [`TakeHistory`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakeOptions {
+    /// Act only if the history has a version, and the cluster lacks the name.
+    pub only_import: bool,
+    /// The kind with which a name without a version is registered. `None` makes that an error.
+    pub create: Option<Kind>,
+    /// Remove a segment that does not continue the history.
+    pub replace: bool,
+    /// Take the head of another cluster.
+    pub force: bool,
+    /// Wait for a writer that keeps renewing its lease, and do not rely on the store's clock.
+    pub standby: bool,
+    /// The segment that may continue while the store is unreachable, unless it has released or lost the history.
+    pub offline: Option<SegmentId>,
+}
+
+/// The reply to [`TakeHistory`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Taking {
+    /// The request is done. `None` if [`TakeOptions::only_import`] has left nothing to do.
+    Done(Option<Taken>),
+    /// Another machine has a lease on the head.
+    Leased {
+        /// A text that changes with each renewal.
+        tag: String,
+        /// Time after this reply for which the head must stay unchanged.
+        left: Duration,
+    },
+}
+
+/// A segment that writes its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Taken {
+    /// The segment.
+    pub segment: SegmentId,
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// Its newest version, or 0.
+    pub head: Version,
+    /// The new writer.
+    pub writer: WriterId,
+    /// The writer that it has replaced.
+    pub former: Option<WriterId>,
+}
+
+/// One writer of a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriterId {
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// Its number: 1, 2, 3…
+    pub number: u32,
+}
+
+/// Imports one version into a temporary node that only reads global storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadHistory {
+    /// The id under which the work is polled.
+    pub request: RequestId,
+    /// The name.
+    pub name: Name,
+    /// The version. `None` leaves the choice to `at`.
+    pub version: Option<Version>,
+    /// The time by which the version was saved. `None` means the newest.
+    pub at: Option<WallTime>,
+    /// Time for which the node retries.
+    pub wait: Duration,
+}
+
+/// Requests the contacted node's status of a history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShowHistory {
+    /// The name.
+    pub name: Name,
+}
+
+/// The reply to [`ShowHistory`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryStatus {
+    /// The number of the cluster's last writer, or 0.
+    pub writer: u32,
+    /// Whether another machine has taken the history.
+    pub is_superseded: bool,
+    /// Age of the oldest save that the history lacks.
+    pub lag: Duration,
+    /// The reason why the node cannot write the history.
+    pub failure: Option<String>,
+    /// The reason why it cannot compact the history, or delete expired objects.
+    pub upkeep_failure: Option<String>,
+}
+
+/// Uploads and confirms the newest version of an embedded node, and then leaves the history to other machines.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseHistory {
+    /// The id under which the work is polled.
+    pub request: RequestId,
+    /// The name.
+    pub name: Name,
+    /// Time for which the node retries.
+    pub wait: Duration,
+}

@@ -1,0 +1,99 @@
+//! Takes, reads and releases a name's history in global storage.
+
+use std::time::Duration;
+
+use cairn_client_protocol::api::call::Call;
+use cairn_client_protocol::api::history::{ReadHistory, ReleaseHistory, TakeHistory, TakeOptions, Taken, Taking};
+use cairn_client_protocol::api::{Code, Error, Progress};
+use cairn_store::name::Name;
+use cairn_store::segment::Version;
+use cairn_store::time::WallTime;
+use tokio::time::{Instant, sleep_until};
+
+use crate::connection::Client;
+use crate::progress::{Observer, Phase, Step};
+
+/// Longest interval between two checks of another machine's lease.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+impl Client {
+    /// Makes the cluster the writer of a history. Calls `on_wait` with the rest of another machine's lease.
+    ///
+    /// # Errors
+    /// `Conflict` if that machine renews its lease, unless the caller is a standby.
+    pub async fn take_history(
+        &self,
+        name: &Name,
+        mut options: TakeOptions,
+        observer: Option<Observer>,
+        on_wait: impl Fn(Duration),
+    ) -> Result<Option<Taken>, Error> {
+        let mut lease: Option<(String, Instant)> = None;
+        loop {
+            let expired = lease.clone().filter(|(_, end)| *end <= Instant::now()).map(|(tag, _)| tag);
+            let request = TakeHistory {
+                request: self.new_request(),
+                name: name.clone(),
+                options,
+                expired,
+                wait: self.timeout(),
+            };
+            let (tag, left) = match self.until_done(&request, observer.as_ref()).await? {
+                Taking::Done(taken) => return Ok(taken),
+                Taking::Leased { tag, left } => (tag, left),
+            };
+            // The local segment is now known to have a successor.
+            options.offline = None;
+            if lease.is_none() && !left.is_zero() {
+                on_wait(left);
+            }
+            if lease.take_if(|(seen, _)| *seen != tag).is_some() && !options.standby {
+                let message = format!("another machine is running {name}, and writes its history");
+                return Err(Error::new(Code::Conflict, message)
+                    .hint("stop it there first, or wait with `cairn run --standby`"));
+            }
+            let (_, end) = lease.get_or_insert_with(|| (tag, Instant::now() + left));
+            sleep_until((*end).min(Instant::now() + LEASE_CHECK_INTERVAL)).await;
+        }
+    }
+
+    /// Sends [`ReadHistory`], and waits for the download.
+    pub async fn read_history(
+        &self,
+        name: &Name,
+        (version, at): (Option<Version>, Option<WallTime>),
+        observer: Option<Observer>,
+    ) -> Result<(), Error> {
+        let request =
+            ReadHistory { request: self.new_request(), name: name.clone(), version, at, wait: self.timeout() };
+        self.until_done(&request, observer.as_ref()).await
+    }
+
+    /// Sends [`ReleaseHistory`], and waits for the upload.
+    pub async fn release_history(
+        &self,
+        name: &Name,
+        keeps_head: bool,
+        observer: Option<Observer>,
+    ) -> Result<(), Error> {
+        let request =
+            ReleaseHistory { keeps_head, request: self.new_request(), name: name.clone(), wait: self.timeout() };
+        self.until_done(&request, observer.as_ref()).await
+    }
+
+    /// Polls work that the node bounds by itself. A slow store may show no progress for longer than the time-out.
+    async fn until_done<T>(
+        &self,
+        request: &impl Call<Reply = Progress<T>>,
+        observer: Option<&Observer>,
+    ) -> Result<T, Error> {
+        loop {
+            match self.send(request).await? {
+                Progress::Done(result) => return Ok(result),
+                Progress::Running { done, total, .. } => {
+                    observer.inspect(|observe| observe(Step { phase: Phase::Sending, done, total }))
+                }
+            };
+        }
+    }
+}

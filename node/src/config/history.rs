@@ -1,0 +1,102 @@
+//! The keys and the rules of the histories in global storage.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client_protocol::fault::Cause;
+use cairn_client_protocol::input::duration;
+use cairn_node_history::format::secrets::Secrets;
+
+use super::{ConfigError, Values, read_text, span};
+use crate::env::Objects;
+use crate::history::{HistoryRole, HistorySetup};
+
+/// The value of `global.key` that turns the encryption off.
+pub const NO_KEY: &str = "none";
+const KEY_HINT: &str = "use the output of `cairn global key`, as a file or as text";
+/// Number of consecutive hexadecimal digits from which a value is taken for a secret, even a mistyped one.
+const SECRET_DIGITS_MIN: usize = 32;
+
+/// The validated `global.*` keys of the layout `history`.
+#[derive(Clone)]
+pub struct HistoryConfig {
+    /// The node's purpose. No configuration key changes it.
+    pub role: HistoryRole,
+    key: String,
+    /// The directory of the configuration file.
+    folder: PathBuf,
+    every: Duration,
+    retain_within: Option<Duration>,
+    retain_daily: Option<u32>,
+}
+
+impl HistoryConfig {
+    /// Validates the keys, and removes a secret from the values, which are printed.
+    pub(super) fn take(values: &mut Values, file: &Path, is_used: bool) -> Result<Option<Self>, ConfigError> {
+        let config = Self {
+            role: HistoryRole::Member,
+            key: values.text("global.key")?.into(),
+            folder: file.parent().unwrap_or(Path::new("")).into(),
+            every: values.parse("global.every", span)?,
+            retain_within: values.parse("global.retain_within", |text| optional(text, duration::parse))?,
+            retain_daily: values.parse("global.retain_daily", |text| optional(text, str::parse::<u32>))?,
+        };
+        if is_used && config.key.is_empty() {
+            let hint = format!("{KEY_HINT}; or write \"{NO_KEY}\" to upload without encryption");
+            return Err(values.wrong("global.layout", "needs global.key", &hint));
+        }
+        if is_secret(&config.key) {
+            values.hide("global.key");
+        }
+        Ok(is_used.then_some(config))
+    }
+
+    /// Reads the key file.
+    ///
+    /// # Errors
+    /// See [`read_secrets`].
+    pub fn setup(&self, objects: Arc<dyn Objects>) -> Result<HistorySetup, ConfigError> {
+        let Self { role, every, retain_within, retain_daily, .. } = *self;
+        Ok(HistorySetup {
+            objects,
+            secrets: read_secrets(&self.key, &self.folder)?,
+            role,
+            every,
+            retain_within,
+            retain_daily,
+        })
+    }
+}
+
+impl fmt::Debug for HistoryConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HistoryConfig").field("role", &self.role).finish_non_exhaustive()
+    }
+}
+
+/// Returns the secrets of a `global.key`: a path from `folder`, the text of such a file, or [`NO_KEY`].
+///
+/// # Errors
+/// The file is unreadable or invalid. The message never quotes a secret.
+pub fn read_secrets(key: &str, folder: &Path) -> Result<Secrets, ConfigError> {
+    if key == NO_KEY {
+        return Ok(Secrets::UNENCRYPTED);
+    }
+    let path = folder.join(key);
+    let (what, text) = match is_secret(key) && !path.exists() {
+        true => ("the encryption key".into(), Ok(key.into())),
+        false => (format!("the key file {}", path.display()), read_text(&path)),
+    };
+    let unusable = |why: &dyn fmt::Display| ConfigError::new(format!("cannot use {what}: {why}"), KEY_HINT);
+    text.map_err(|error| unusable(&Cause(&error)))?.parse::<Secrets>().map_err(|error| unusable(&error))
+}
+
+fn is_secret(key: &str) -> bool {
+    key.split(|letter: char| !letter.is_ascii_hexdigit()).any(|digits| digits.len() >= SECRET_DIGITS_MIN)
+}
+
+fn optional<T, E>(text: &str, parse: fn(&str) -> Result<T, E>) -> Result<Option<T>, E> {
+    Some(text).filter(|text| !text.is_empty()).map(parse).transpose()
+}

@@ -1,0 +1,181 @@
+//! Connects segments to their [histories](cairn_node_history) in global storage (R26).
+//!
+//! ```text
+//! commit ─► background::global::histories ─► Uploader ─► patch ─► Raft: MoveCursor
+//! service::history ─► Tip ─► download ─► Raft: Import ─► Uploader takes the head
+//! ```
+//!
+//! - `setup`: the store, the keys and the node's role; `errors`: the messages for users;
+//! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
+//! - `download`: turns a version of a history into a local copy.
+
+mod download;
+mod errors;
+mod setup;
+mod source;
+mod tasks;
+mod uploader;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_client_protocol::api::Error;
+use cairn_node_history::format::head::{Hold, Terms};
+use cairn_node_history::{History, Tip, Writer};
+use cairn_store::id::{SegmentId, TierId};
+use cairn_store::level::Level;
+use cairn_store::meta::State;
+use cairn_store::name::Name;
+use cairn_store::segment::Segment;
+
+use crate::cluster::Cluster;
+use crate::env::Env;
+use crate::global::history::HistoryHost;
+use crate::global::{GlobalError, GlobalStorage, is_there};
+use crate::storage::Storage;
+use crate::support::turns::Turns;
+pub(crate) use download::download;
+pub use errors::explain;
+pub use setup::{HistoryRole, HistorySetup};
+pub(crate) use uploader::Uploader;
+
+/// Number of uploaders beyond which idle ones end. Each keeps a copy open.
+const UPLOADERS_MAX: usize = 128;
+/// Time-out of a request to the cluster, and of the few small requests that read or replace a head.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// This node's access to the histories.
+pub struct Histories {
+    env: Env,
+    cluster: Arc<Cluster>,
+    storage: Arc<Storage>,
+    global: Arc<GlobalStorage>,
+    pub(crate) setup: HistorySetup,
+    /// Held from the reading of a tip until its head is taken.
+    pub(crate) turns: Turns<Name>,
+    uploaders: Mutex<BTreeMap<SegmentId, Arc<Uploader>>>,
+    /// Whether the store has shown that it checks the conditions of writes.
+    is_probed: AtomicBool,
+}
+
+impl Histories {
+    pub(crate) fn new(
+        env: Env,
+        cluster: Arc<Cluster>,
+        storage: Arc<Storage>,
+        global: Arc<GlobalStorage>,
+        setup: HistorySetup,
+    ) -> Self {
+        Self {
+            env,
+            cluster,
+            storage,
+            global,
+            setup,
+            turns: Turns::default(),
+            uploaders: Mutex::default(),
+            is_probed: false.into(),
+        }
+    }
+
+    fn history(&self, name: &Name) -> History {
+        let Env { clock, rng, spawn, .. } = self.env.clone();
+        let host = HistoryHost { objects: self.setup.objects.clone(), clock, rng, spawn };
+        History::new(Arc::new(host), self.setup.secrets.clone(), name)
+    }
+
+    /// Returns the id of the store. Without its mark, an unmounted directory would look like an empty history.
+    fn tier(&self) -> Result<TierId, Error> {
+        self.global.readable().map(|(_, tier)| tier).map_err(|error| Error::unavailable(error.to_string()))
+    }
+
+    /// Reads a history's tip, and then the cluster's state, which therefore has all of its own uploads.
+    pub(crate) async fn read_tip(&self, name: &Name) -> Result<(Tip, State), Error> {
+        self.global.wait_for_first_check().await;
+        let tier = self.tier()?;
+        let tip = self.briefly(Tip::read(&self.history(name))).await.map_err(|error| explain(name, error))?;
+        if tip.found.is_none() && !is_there(&self.global, &*self.setup.objects, tier).await {
+            return Err(Error::unavailable(GlobalError::Changed.to_string()));
+        }
+        Ok((tip, self.read_state().await?))
+    }
+
+    pub(crate) async fn read_state(&self) -> Result<State, Error> {
+        let state = self.cluster.read(self.deadline()).await?.state;
+        if state.level < Level::HISTORIES {
+            return Err(Error::unavailable("histories need a finished upgrade").hint("see `cairn cluster upgrade`"));
+        }
+        Ok(state)
+    }
+
+    /// Returns a lower bound on the time for which a head has been unchanged, by the store's clock.
+    pub(crate) async fn age_of_head(&self, name: &Name) -> Result<Duration, Error> {
+        self.probe(name).await?;
+        self.briefly(self.history(name).age_at_probe()).await.map_err(|error| explain(name, error))
+    }
+
+    async fn probe(&self, name: &Name) -> Result<(), Error> {
+        self.briefly(self.history(name).probe()).await.map_err(|error| explain(name, error))?;
+        self.is_probed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Marks the history of a removed segment, so that no agent imports it again.
+    pub(crate) async fn mark_removed(&self, segment: &Segment) -> Result<(), Error> {
+        let history = self.history(&segment.name);
+        let is_own = |terms: &Terms| (terms.cluster, terms.segment) == (self.cluster.id(), segment.id);
+        let mark = async {
+            match history.head().await? {
+                Some(found) if is_own(&found.head.terms) && found.head.terms.hold != Hold::Removed => {
+                    let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
+                    Writer::take(&history, Some(found), terms).await.map(drop)
+                }
+                _ => Ok(()),
+            }
+        };
+        self.briefly(mark).await.map_err(|error| explain(&segment.name, error))
+    }
+
+    /// Returns a segment's uploader, and starts it if necessary.
+    pub(crate) fn uploader(self: &Arc<Self>, segment: &Segment) -> Arc<Uploader> {
+        let start = || {
+            let uploader = Arc::new(Uploader::new(self.clone(), segment));
+            self.env.spawn(tasks::run(uploader.clone()));
+            uploader
+        };
+        self.uploaders().entry(segment.id).or_insert_with(start).clone()
+    }
+
+    /// Returns a segment's uploader if it is running.
+    pub(crate) fn running(&self, segment: SegmentId) -> Option<Arc<Uploader>> {
+        self.uploaders().get(&segment).cloned()
+    }
+
+    /// Returns whether further background uploads have to wait for an uploader to end.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.uploaders().len() >= UPLOADERS_MAX
+    }
+
+    /// Returns one current failure of this node's uploaders.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.uploaders().values().find_map(|uploader| uploader.failure().or_else(|| uploader.upkeep_failure()))
+    }
+
+    async fn briefly<T>(
+        &self,
+        work: impl Future<Output = Result<T, cairn_node_history::Error>>,
+    ) -> Result<T, cairn_node_history::Error> {
+        let silent = || Err(cairn_node_history::Error::Store(format!("no reply within {SHORT_TIMEOUT:?}")));
+        self.env.timeout(SHORT_TIMEOUT, work).await.unwrap_or_else(silent)
+    }
+
+    pub(crate) fn deadline(&self) -> Duration {
+        self.env.clock.now() + SHORT_TIMEOUT
+    }
+
+    fn uploaders(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Arc<Uploader>>> {
+        self.uploaders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,41 @@
+//! Translates the errors of a history into those of the public API.
+
+use cairn_client_protocol::api::{Code, Error};
+use cairn_node_history::Error as Failed;
+use cairn_node_history::format::flaw::Flaw;
+use cairn_store::name::Name;
+
+/// Returns the error for a failed operation on the history of `name`.
+pub fn explain(name: &Name, error: Failed) -> Error {
+    let message = format!("cannot use the history of {name}: {error}");
+    let (code, hint) = match error {
+        Failed::Store(_) => {
+            return Error::unavailable(message).hint("check the URL, the credentials and the network");
+        }
+        Failed::Local(_) | Failed::Superseded(_) | Failed::Taken | Failed::NotNext(..) => {
+            return Error::unavailable(message);
+        }
+        Failed::Unreadable { flaw: Flaw::Locked(_), .. } => {
+            (Code::Denied, "set CAIRN_GLOBAL_KEY to the key file that has written it".into())
+        }
+        Failed::Unreadable { flaw: Flaw::Unencrypted, .. } => {
+            (Code::Denied, "if it was written without a key, pass --unencrypted".into())
+        }
+        Failed::Unreadable { flaw: Flaw::Newer(_), .. } => (Code::Invalid, "install a newer release".into()),
+        Failed::Broken { intact: Some(version), .. } => (
+            Code::Corrupt,
+            format!("get an earlier version with `cairn load {name} --from URL --version {version} --out PATH`"),
+        ),
+        Failed::Unreadable { .. } | Failed::Broken { .. } => {
+            (Code::Corrupt, "see `cairn global verify URL`, and bring the damaged objects back".into())
+        }
+        Failed::NoVersion => (Code::NotFound, format!("check the URL, and see `cairn history {name} --from URL`")),
+        Failed::Unconditional => (Code::Invalid, "use a store that supports If-Match and If-None-Match".into()),
+    };
+    Error::new(code, message).hint(hint)
+}
+
+pub(super) fn superseded(name: &Name) -> Error {
+    Error::new(Code::Conflict, format!("another machine or cluster has taken the history of {name}"))
+        .hint("check the local state for changes that were not uploaded")
+}

@@ -1,0 +1,76 @@
+//! The settings of a node that has histories.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_node_history::format::head::Hold;
+use cairn_node_history::format::secrets::Secrets;
+use cairn_store::steering::Retention;
+
+use crate::env::Objects;
+
+/// The retention of a new history.
+const RETENTION_DEFAULT: Retention =
+    Retention { within: Some(Duration::from_secs(24 * 3600)), hourly: 0, daily: 7, every: 0 };
+
+/// The store, the keys and the rules of a node's histories.
+#[derive(Clone)]
+pub struct HistorySetup {
+    /// The store.
+    pub objects: Arc<dyn Objects>,
+    /// `global.key`.
+    pub secrets: Secrets,
+    /// The node's purpose.
+    pub role: HistoryRole,
+    /// Shortest time between two background uploads of a name.
+    pub every: Duration,
+    /// Age up to which each version is kept. `None` leaves a history's rule as it is.
+    pub retain_within: Option<Duration>,
+    /// Number of days of which the last version is kept. `None` leaves a history's rule as it is.
+    pub retain_daily: Option<u32>,
+}
+
+/// The purpose of a node that has histories.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryRole {
+    /// A member of a cluster, whose heads do not expire.
+    Member,
+    /// The node of a command with `--to`.
+    Embedded {
+        /// The lease on each head.
+        lease: Duration,
+        /// Whether each claim and renewal replaces the head, so that the agent's lease ends with the head's (R5).
+        is_fenced: bool,
+    },
+    /// The node of a command with `--from`, which never writes to the store.
+    Reader,
+}
+
+impl HistorySetup {
+    pub(crate) fn lease(&self) -> Option<Duration> {
+        match self.role {
+            HistoryRole::Embedded { lease, .. } => Some(lease),
+            HistoryRole::Member | HistoryRole::Reader => None,
+        }
+    }
+
+    pub(super) fn hold(&self) -> Hold {
+        self.lease().map_or(Hold::Permanent, |lease| Hold::LeaseMs(lease.as_millis().try_into().unwrap_or(u64::MAX)))
+    }
+
+    pub(super) fn retention(&self, former: Option<Retention>) -> Retention {
+        let former = former.unwrap_or(RETENTION_DEFAULT);
+        Retention {
+            within: self.retain_within.or(former.within),
+            daily: self.retain_daily.unwrap_or(former.daily),
+            ..former
+        }
+    }
+}
+
+impl fmt::Debug for HistorySetup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HistorySetup").field("role", &self.role).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,91 @@
+//! The local copy of a version, as an upload reads it.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use cairn_client_protocol::api::Error;
+use cairn_node_history::{Parent, Snapshot};
+use cairn_store::archive::key::Stem;
+use cairn_store::archive::manifest::Manifest;
+use cairn_store::disk::{Holes, OpenCopy};
+use cairn_store::meta::State;
+use cairn_store::patch::EDITS_MAX;
+use cairn_store::segment::{Segment, Version};
+
+use super::Histories;
+use crate::env::ReadAt;
+use crate::storage::tars::VerifiedCopy;
+use crate::support::jobs::Meter;
+
+/// An open copy. It stays readable after retention has removed its version (R13).
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) manifest: Manifest,
+    copy: OpenCopy,
+}
+
+impl Source {
+    pub(super) async fn open(
+        node: &Histories,
+        state: &State,
+        segment: &Segment,
+        version: Version,
+    ) -> Result<Self, Error> {
+        let what = || format!("version {version} of {}", segment.name);
+        let absent = || Error::unavailable(format!("this node has no intact copy of {}", what()));
+        let record = segment.versions.get(&version).ok_or_else(absent)?;
+        let id = record.durable().find(|copy| copy.node == node.cluster.me()).ok_or_else(absent)?.id;
+        let opened = node.env.on_disk(move |disk| disk.open_copy(id)).await;
+        let copy = opened.map_err(|error| Error::unavailable(format!("cannot open {}: {error}", what())))?;
+        let stem =
+            Stem { cluster: node.cluster.id(), segment: segment.id, version, digest: record.digest, object: id };
+        let attributes = state.attributes_of(segment.id, version).cloned();
+        let mut manifest = Manifest { attributes, ..Manifest::of(segment, version, record, &stem, None) };
+        manifest.drop_excess_labels();
+        Ok(Self { manifest, copy })
+    }
+
+    /// Returns the verified bytes. `meter` follows the offset of the reads.
+    pub(super) fn snapshot(&self, meter: Arc<Meter>) -> Snapshot {
+        meter.expect(self.manifest.size);
+        let content = Arc::new(Metered { copy: VerifiedCopy::new(self.copy.clone()), meter });
+        Snapshot { manifest: self.manifest.clone(), content }
+    }
+
+    /// Returns this version as the parent of `child`. This call blocks.
+    pub(super) fn as_parent_of(&self, child: &Self) -> Parent {
+        let patched = child.copy.patched.as_ref();
+        // Without the records of the stack, all bytes are compared.
+        let changed = patched.and_then(|(_, content)| content.changes_since(self.manifest.digest, EDITS_MAX).ok()?);
+        Parent { snapshot: self.snapshot(Arc::default()), changed }
+    }
+}
+
+struct Metered {
+    copy: VerifiedCopy,
+    meter: Arc<Meter>,
+}
+
+impl ReadAt for Metered {
+    fn size(&self) -> u64 {
+        self.copy.size()
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.meter.reach(offset);
+        self.copy.read_exact_at(buffer, offset)
+    }
+
+    fn unchanged(&self) -> io::Result<bool> {
+        self.copy.unchanged()
+    }
+
+    fn file(&self) -> Option<&File> {
+        None
+    }
+
+    fn holes(&self) -> Holes {
+        self.copy.holes()
+    }
+}

@@ -1,0 +1,305 @@
+//! Writes the history of one segment, and records its progress in the cluster.
+//!
+//! The uploader takes the head when it first needs it. After any sign of another writer, it reads the tip and decides again.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_client_protocol::api::{Code, Error};
+use cairn_node_history::format::head::{Hold, Terms};
+use cairn_node_history::{Admission, Error as Failed, Tip, Writer};
+use cairn_store::archive::history::{Cursor, CursorState};
+use cairn_store::id::SegmentId;
+use cairn_store::meta::{Command, State};
+use cairn_store::name::Name;
+use cairn_store::segment::{Segment, Version};
+use tokio::sync::Notify;
+
+use super::Histories;
+use super::errors::{explain, superseded};
+use super::source::Source;
+use crate::support::jobs::Meter;
+
+/// Time for which a release waits for its sweep. The next writer finishes that.
+const LAST_SWEEP_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) struct Uploader {
+    pub(super) node: Arc<Histories>,
+    pub(super) segment: SegmentId,
+    name: Name,
+    /// Notified while the history lacks the newest version.
+    pub(crate) behind: Notify,
+    /// Notified after each upload.
+    pub(super) extended: Notify,
+    /// Held during an upload or a release.
+    uploading: tokio::sync::Mutex<()>,
+    status: Mutex<Status>,
+}
+
+#[derive(Default)]
+struct Status {
+    writer: Option<Arc<Writer>>,
+    /// The last uploaded version.
+    parent: Option<Source>,
+    confirmed: Version,
+    /// The progress of the current or last upload.
+    meter: Arc<Meter>,
+    failures: BTreeMap<Duty, String>,
+}
+
+/// An operation whose failure is reported until it succeeds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Duty {
+    Upload,
+    Confirm,
+    Compact,
+    Sweep,
+}
+
+impl Uploader {
+    pub(super) fn new(node: Arc<Histories>, segment: &Segment) -> Self {
+        Self {
+            node,
+            segment: segment.id,
+            name: segment.name.clone(),
+            behind: Notify::new(),
+            extended: Notify::new(),
+            uploading: Default::default(),
+            status: Mutex::default(),
+        }
+    }
+
+    /// Takes the head, unless the history has changed since `tip`. The caller has the name's turn, and has checked R26.
+    pub(crate) async fn take(&self, tip: &Tip, state: &State) -> Result<Arc<Writer>, Error> {
+        let Self { node, name, .. } = self;
+        if !node.is_probed.load(Ordering::Relaxed) {
+            node.probe(name).await?;
+        }
+        let terms = Terms {
+            cluster: node.cluster.id(),
+            segment: self.segment,
+            epoch: self.segment_in(state)?.epoch.max(tip.epoch()),
+            retention: node.setup.retention(tip.head().map(|head| head.terms.retention)),
+            hold: node.setup.hold(),
+        };
+        let number = tip.head().map_or(0, |head| head.writer).saturating_add(1);
+        let cursor = Cursor { tier: node.tier()?, writer: number, version: tip.version, state: CursorState::Writing };
+        self.status().writer = None;
+        let mut recorded = state.cursors.get(&self.segment).copied();
+        // The store may only seem empty, so the cursor goes back only once the new head exists.
+        if recorded.is_none_or(|recorded| recorded.writer <= number) {
+            self.record(recorded.replace(cursor), cursor).await?;
+        }
+        let writer = Arc::new(self.check(Writer::take(&node.history(name), tip.found.clone(), terms).await)?);
+        if writer.newest() != tip.version {
+            return Err(Error::unavailable(format!("the history of {name} changed while its head was taken")));
+        }
+        self.record(recorded, cursor).await?;
+        self.status().writer = Some(writer.clone());
+        // The path may need a base, for a damaged object or a new key.
+        self.behind.notify_one();
+        Ok(writer)
+    }
+
+    /// Uploads the newest version.
+    pub(super) async fn upload(&self) -> Result<(), Error> {
+        let _uploading = self.uploading.lock().await;
+        self.report(Duty::Upload, self.append_newest().await)
+    }
+
+    /// Acknowledges the uploads, and renews the head's lease.
+    pub(super) async fn confirm(&self) -> Result<(), Error> {
+        let attempt = async || self.check(self.node.briefly(self.writer().await?.confirm()).await);
+        let had_writer = self.status().writer.is_some();
+        let confirmed = match attempt().await {
+            // The second attempt finds out whose head it is.
+            Err(_) if had_writer && self.status().writer.is_none() => attempt().await,
+            confirmed => confirmed,
+        };
+        self.report(Duty::Confirm, confirmed.map(|version| self.status().confirmed = version))
+    }
+
+    /// Renews the head's lease, even while the history awaits the repair of an object.
+    pub(crate) async fn renew(&self) -> Result<(), Error> {
+        self.check(self.node.briefly(self.writer().await?.change_terms(|_| {})).await)
+    }
+
+    /// Returns once every later writer continues from the version that is the newest now, or from a successor.
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
+        let wanted = self.segment_in(&self.node.read_state().await?)?.head;
+        self.upload().await?;
+        self.confirm().await?;
+        // A new writer may have begun before that upload.
+        if self.status().confirmed < wanted { Err(explain(&self.name, Failed::Taken)) } else { Ok(()) }
+    }
+
+    /// Flushes, and leaves the history to other machines.
+    pub(crate) async fn release(&self) -> Result<(), Error> {
+        if self.cursor().is_some_and(|cursor| cursor.state == CursorState::Released) {
+            return Ok(());
+        }
+        self.flush().await?;
+        // A node that lives for one save has no other time for upkeep.
+        self.compact().await;
+        self.node.env.timeout(LAST_SWEEP_MAX, self.sweep()).await;
+        if self.upkeep_failure().is_some() {
+            // This writes a base if an object is missing.
+            self.flush().await?;
+        }
+        let _uploading = self.uploading.lock().await;
+        let writer = self.writer().await?;
+        self.advance(&writer, CursorState::Released).await?;
+        if let Err(error) = self.node.briefly(writer.change_terms(|terms| terms.hold = Hold::Released)).await {
+            tracing::warn!(name = %self.name, %error, "failed to release a history; its lease will expire");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn compact(&self) {
+        let parent = self.status().parent.clone();
+        if let Some((writer, newest)) = self.current_writer().zip(parent) {
+            let _ = self.report(Duty::Compact, self.check(writer.compact(&newest.snapshot(Arc::default())).await));
+        }
+    }
+
+    pub(super) async fn sweep(&self) {
+        if let Some(writer) = self.current_writer() {
+            let swept = writer.sweep().await.map(drop);
+            // Only this writer knows of a missing object, so it must stay and write a base.
+            self.behind.notify_one();
+            let _ = self.report(Duty::Sweep, swept.map_err(|error| explain(&self.name, error)));
+        }
+    }
+
+    pub(super) fn has_unconfirmed(&self) -> bool {
+        self.current_writer().is_some_and(|writer| writer.newest() > self.status().confirmed)
+    }
+
+    pub(crate) fn meter(&self) -> Arc<Meter> {
+        self.status().meter.clone()
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.status().failures.range(..=Duty::Confirm).map(|(_, why)| why.clone()).next()
+    }
+
+    pub(crate) fn upkeep_failure(&self) -> Option<String> {
+        self.status().failures.range(Duty::Compact..).map(|(_, why)| why.clone()).next()
+    }
+
+    async fn append_newest(&self) -> Result<(), Error> {
+        let node = &self.node;
+        let writer = self.writer().await?;
+        let state = node.cluster.now().state;
+        let segment = self.segment_in(&state)?;
+        if segment.head == Version::NONE {
+            return Ok(());
+        }
+        let source = Source::open(node, &state, segment, segment.head).await?;
+        // Retention removes a version whose upload outlasts a few saves.
+        let known = self.status().parent.clone().filter(|parent| parent.manifest.version == writer.newest());
+        let parent = Source::open(node, &state, segment, writer.newest()).await.ok().or(known);
+        let child = source.clone();
+        let parent = node.env.blocking(move || parent.map(|parent| parent.as_parent_of(&child))).await.ok().flatten();
+        self.status().meter = Arc::default();
+        let snapshot = source.snapshot(self.meter());
+        let appended = match writer.append(&snapshot, parent).await {
+            // The damage may be in the parent, which a base does not need.
+            Err(Failed::Local(_)) => writer.append(&snapshot, None).await,
+            appended => appended,
+        };
+        if matches!(appended, Err(Failed::Local(_))) {
+            node.cluster.request_verification(node.cluster.me(), source.manifest.object);
+        }
+        self.check(appended)?;
+        self.status().parent = Some(source);
+        self.extended.notify_one();
+        self.advance(&writer, CursorState::Writing).await
+    }
+
+    /// Returns the writer, and takes the head first if that is necessary and allowed.
+    async fn writer(&self) -> Result<Arc<Writer>, Error> {
+        let _turn = self.node.turns.wait(&self.name).await;
+        if let Some(writer) = self.current_writer() {
+            return Ok(writer);
+        }
+        if self.has_ended() {
+            return Err(superseded(&self.name));
+        }
+        let (tip, state) = self.node.read_tip(&self.name).await?;
+        let segment = Some(self.segment_in(&state)?);
+        if tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
+            return self.take(&tip, &state).await;
+        }
+        let from = state.cursors.get(&self.segment).copied();
+        let (writer, version) = from.map(|from| (from.writer, from.version)).unwrap_or_default();
+        self.record(from, Cursor { tier: self.node.tier()?, writer, version, state: CursorState::Superseded })
+            .await?;
+        Err(superseded(&self.name))
+    }
+
+    /// Returns the writer, unless the cluster has recorded its end.
+    pub(super) fn current_writer(&self) -> Option<Arc<Writer>> {
+        let writer = self.status().writer.clone()?;
+        self.cursor_of(&writer).map(|_| writer)
+    }
+
+    /// Returns whether only a request can take the head again.
+    pub(super) fn has_ended(&self) -> bool {
+        self.cursor().is_some_and(|cursor| cursor.state != CursorState::Writing)
+    }
+
+    fn cursor(&self) -> Option<Cursor> {
+        self.node.cluster.view.borrow().state.cursors.get(&self.segment).copied()
+    }
+
+    fn cursor_of(&self, writer: &Writer) -> Option<Cursor> {
+        let is_in_store = |cursor: &Cursor| self.node.tier().ok().is_none_or(|tier| tier == cursor.tier);
+        self.cursor()
+            .filter(|cursor| (cursor.writer, cursor.state) == (writer.number(), CursorState::Writing))
+            .filter(is_in_store)
+    }
+
+    async fn advance(&self, writer: &Writer, state: CursorState) -> Result<(), Error> {
+        let from = self.cursor_of(writer).ok_or_else(|| explain(&self.name, Failed::Taken))?;
+        self.record(Some(from), Cursor { version: writer.newest(), state, ..from }).await
+    }
+
+    async fn record(&self, from: Option<Cursor>, to: Cursor) -> Result<(), Error> {
+        if from == Some(to) {
+            return Ok(());
+        }
+        let command = Command::MoveCursor { segment: self.segment, from, to };
+        let reply = self.node.cluster.propose_and_see(command, self.node.deadline()).await?;
+        reply.map(drop).map_err(|why| Error::unavailable(format!("cannot record the upload of {}: {why}", self.name)))
+    }
+
+    fn segment_in<'a>(&self, state: &'a State) -> Result<&'a Segment, Error> {
+        let removed = || Error::new(Code::NotFound, format!("{} was removed", self.name));
+        state.segments.get(&self.segment).map(Arc::as_ref).ok_or_else(removed)
+    }
+
+    /// Drops the writer if its head is gone.
+    fn check<T>(&self, result: Result<T, Failed>) -> Result<T, Error> {
+        if matches!(result, Err(Failed::Taken | Failed::Unreadable { .. })) {
+            self.status().writer = None;
+        }
+        result.map_err(|error| explain(&self.name, error))
+    }
+
+    fn report(&self, duty: Duty, result: Result<(), Error>) -> Result<(), Error> {
+        let before = self.status().failures.remove(&duty);
+        result.inspect_err(|error| {
+            self.status().failures.insert(duty, error.message.clone());
+            if before.is_none() {
+                tracing::warn!(name = %self.name, %error, "failed to write a history in global storage");
+            }
+        })
+    }
+
+    fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

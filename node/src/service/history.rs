@@ -1,0 +1,165 @@
+//! The requests about histories in global storage, and their part in claims, renewals and removals.
+
+mod take;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client_protocol::api::history::{HistoryStatus, ReadHistory, ReleaseHistory, TakeHistory, Taking};
+use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
+use cairn_client_protocol::backoff::Backoff;
+use cairn_node_history::{Admission, Choice};
+use cairn_store::archive::history::CursorState;
+use cairn_store::name::Name;
+use cairn_store::plan::archive::lag::unarchived_for;
+use cairn_store::segment::{Epoch, Segment};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::Service;
+use super::errors::{answer, no_such_name};
+use crate::env::Env;
+use crate::history::{Histories, HistoryRole, download};
+use crate::support::jobs::Meter;
+use take::Take;
+
+const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
+
+impl Service {
+    pub(super) async fn take_history(&self, request: TakeHistory) -> Result<Progress<Taking>, Error> {
+        let is_in_use = || self.segment(&request.name).is_ok_and(|segment| take::has_had_owner(&segment));
+        if request.options.only_import && (self.core.histories.is_none() || is_in_use()) {
+            return Ok(Progress::Done(Taking::Done(None)));
+        }
+        let (id, asked) = (request.request, format!("{request:?}"));
+        let histories = self.histories(|role| role != HistoryRole::Reader)?;
+        let service = self.clone();
+        let begin = |meter| async move {
+            let _job = service.caller.job_share()?;
+            let take = Take { service: &service, histories, request: &request, meter, has_read_tip: false.into() };
+            let taken = retry(&service.core.env, request.wait, &|| take.attempt().boxed()).await;
+            let taken =
+                taken.or_else(|error| take.offline().filter(|_| error.code == Code::Unavailable).ok_or(error));
+            service.caller.audit("take history", request.name.as_str(), Some(id), taken.as_ref().err());
+            taken
+        };
+        self.core.requests.takes.run(&self.core.env, id, asked, begin).await
+    }
+
+    pub(super) async fn read_history(&self, request: ReadHistory) -> Result<Progress<()>, Error> {
+        let asked = format!("{request:?}");
+        let ReadHistory { request: id, name, version, at, wait } = request;
+        let choice = version.map(Choice::Number).or(at.map(Choice::At)).unwrap_or(Choice::Newest);
+        let histories = self.histories(|role| role == HistoryRole::Reader)?;
+        let Self { core, caller } = self.clone();
+        let begin = |meter: Arc<Meter>| async move {
+            let import = async || {
+                histories.read_state().await?;
+                let command = download(&histories, &name, choice, Epoch::default(), &meter).await?;
+                let reply = core.cluster.propose_and_see(command.by(caller.who()), histories.deadline()).await?;
+                answer(&core, &name, reply).map(drop)
+            };
+            retry(&core.env, wait, &|| import().boxed()).await
+        };
+        self.core.requests.history_transfers.run(&self.core.env, id, asked, begin).await
+    }
+
+    pub(super) async fn release_history(&self, request: ReleaseHistory) -> Result<Progress<()>, Error> {
+        let histories = self.histories(|role| matches!(role, HistoryRole::Embedded { .. }))?;
+        histories.read_state().await?;
+        let uploader = histories.uploader(&*self.segment(&request.name)?);
+        let upload = uploader.meter();
+        let env = self.core.env.clone();
+        let begin = |_| async move {
+            let work = || if request.keeps_head { uploader.flush().boxed() } else { uploader.release().boxed() };
+            retry(&env, request.wait, &work).await
+        };
+        let jobs = &self.core.requests.history_transfers;
+        match jobs.run(&self.core.env, request.request, request.name.to_string(), begin).await? {
+            // The upload may have begun in the background.
+            Progress::Running { .. } => Ok(upload.progress()),
+            done => Ok(done),
+        }
+    }
+
+    pub(super) async fn show_history(&self, name: &Name) -> Result<HistoryStatus, Error> {
+        let core = &self.core;
+        let histories = self.histories(|_| true)?;
+        let state = histories.read_state().await?;
+        let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
+        let cursor = state.cursors.get(&segment.id);
+        let uploader = histories.running(segment.id);
+        let rule = core.global.archive_rule(&state, false);
+        Ok(HistoryStatus {
+            head: segment.head,
+            is_claimed: segment.owner.and(segment.claimed).is_some(),
+            is_superseded: cursor.is_some_and(|cursor| cursor.state == CursorState::Superseded),
+            lag: unarchived_for(segment, state.archive(segment.id), &rule, core.env.clock.wall()),
+            failure: uploader.as_ref().and_then(|it| it.failure()).or_else(|| core.global.last_failure()),
+            upkeep_failure: uploader.and_then(|it| it.upkeep_failure()),
+        })
+    }
+
+    /// Replaces the head before a lease is granted or renewed, if that lease has to fence other machines (R5).
+    pub(super) async fn renew_head(&self, name: &Name) -> Result<(), Error> {
+        let is_fenced = |it: &&Arc<Histories>| matches!(it.setup.role, HistoryRole::Embedded { is_fenced: true, .. });
+        let Some(histories) = self.core.histories.as_ref().filter(is_fenced) else { return Ok(()) };
+        histories.read_state().await?;
+        let uploader = histories.uploader(&*self.segment(name)?);
+        uploader.renew().boxed().await
+    }
+
+    /// Keeps an agent from starting empty while the name has a history.
+    pub(super) async fn check_no_history(&self, name: &Name) -> Result<(), Error> {
+        if !self.core.limits.layout.has_histories() {
+            return Ok(());
+        }
+        let (tip, state) = self.histories(|_| true)?.read_tip(name).boxed().await?;
+        if tip.is_continued_by(&state, None) && tip.admission(&state, None) == Admission::Free {
+            return Ok(());
+        }
+        Err(Error::new(Code::Conflict, format!("{name} has a history in global storage"))
+            .hint(format!("continue it with `cairn global adopt {name}`, or choose another name")))
+    }
+
+    /// Ends the history of a segment that was just removed.
+    pub(super) async fn end_history(&self, segment: &Segment) {
+        // The reply may be that of an earlier request, about an earlier segment of that name.
+        if let Some(histories) = &self.core.histories
+            && histories.read_state().await.is_ok_and(|state| !state.segments.contains_key(&segment.id))
+            && let Err(error) = histories.mark_removed(segment).boxed().await
+        {
+            tracing::warn!(name = %segment.name, %error, "a removed name keeps its history, which an agent would import");
+        }
+    }
+
+    fn histories(&self, serves: fn(HistoryRole) -> bool) -> Result<Arc<Histories>, Error> {
+        self.core.histories.clone().filter(|histories| serves(histories.setup.role)).ok_or_else(|| {
+            Error::new(Code::Invalid, "this node has no access to histories for this request")
+                .hint("set global.url, global.layout and global.key on it; see docs/bucket.md")
+        })
+    }
+
+    fn segment(&self, name: &Name) -> Result<Arc<Segment>, Error> {
+        self.core.now().state.by_name(name).cloned().ok_or_else(|| no_such_name(name))
+    }
+}
+
+/// Repeats work until `wait` has passed since its first failure. The error is final, so that the client does not retry too.
+pub(super) async fn retry<'a, T>(
+    env: &Env,
+    wait: Duration,
+    work: &(dyn Fn() -> BoxFuture<'a, Result<T, Error>> + Sync),
+) -> Result<T, Error> {
+    let mut backoff = RETRY_BACKOFF;
+    let mut deadline = None;
+    loop {
+        let result = work().await;
+        let now = env.clock.now();
+        match result {
+            Err(error) if error.retryable && now < *deadline.get_or_insert(now + wait.min(WAIT_MAX)) => {}
+            result => return result.map_err(|error| Error { retryable: false, ..error }),
+        }
+        env.clock.sleep(backoff.next_delay()).await;
+    }
+}

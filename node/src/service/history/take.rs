@@ -1,0 +1,160 @@
+//! Takes a history for a client: checks the head's holder, imports the newest version, and replaces the head.
+//!
+//! The head is replaced last. A failed download therefore disturbs no other machine, and each step can be repeated.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking};
+use cairn_client_protocol::api::{Code, Error};
+use cairn_node_history::{Admission, Choice, Tip};
+use cairn_store::archive::history::CursorState;
+use cairn_store::id::{RequestId, SegmentId};
+use cairn_store::lease::LEASE_MAX;
+use cairn_store::meta::{Command, Rejection, Request, Scope, State};
+use cairn_store::segment::{Segment, Version};
+
+use crate::history::{Histories, download};
+use crate::service::Service;
+use crate::service::errors::{answer, no_such_name};
+use crate::service::step::until;
+use crate::support::jobs::Meter;
+
+pub(super) struct Take<'a> {
+    pub(super) service: &'a Service,
+    pub(super) histories: Arc<Histories>,
+    pub(super) request: &'a TakeHistory,
+    pub(super) meter: Arc<Meter>,
+    pub(super) has_read_tip: AtomicBool,
+}
+
+/// Returns `false` for a segment that was only imported. The take of its head may have failed.
+pub(super) fn has_had_owner(segment: &Segment) -> bool {
+    segment.owner.is_some() || segment.claimed.is_some()
+}
+
+impl Take<'_> {
+    pub(super) async fn attempt(&self) -> Result<Taking, Error> {
+        let _turn = self.histories.turns.wait(&self.request.name).await;
+        // The node may just have started.
+        self.histories.read_state().await?;
+        let (tip, state) = self.histories.read_tip(&self.request.name).await?;
+        self.has_read_tip.store(true, Ordering::Relaxed);
+        self.continue_from(&tip, &state).await
+    }
+
+    async fn continue_from(&self, tip: &Tip, state: &State) -> Result<Taking, Error> {
+        let TakeHistory { name, options, .. } = self.request;
+        let core = &self.service.core;
+        let segment = state.by_name(name).map(Arc::as_ref);
+        let is_empty = tip.version == Version::NONE;
+        let was_foreign = tip.head().is_some_and(|head| head.terms.cluster != core.cluster.id());
+        if options.only_import && (is_empty || segment.is_some_and(has_had_owner)) {
+            return Ok(Taking::Done(None));
+        }
+        if let Some(leased) = self.check_holder(tip, tip.admission(state, segment)).await? {
+            return Ok(leased);
+        }
+        if !tip.is_continued_by(state, segment) {
+            self.import(tip, state, segment).await?;
+        } else if is_empty && segment.is_none_or(|segment| segment.head == Version::NONE) {
+            let kind = options.create.ok_or_else(|| {
+                let message = format!("{} has no version of {name}", self.histories.setup.objects.address());
+                Error::new(Code::NotFound, message).hint("check the URL and the name")
+            })?;
+            if segment.is_none() {
+                let segment = SegmentId(core.env.uuid());
+                self.propose(Command::Register {
+                    request: self.step(),
+                    name: name.clone(),
+                    segment,
+                    owner: core.me(),
+                    kind,
+                })
+                .await?;
+            }
+        }
+        let state = core.now().state;
+        let segment = state.by_name(name).filter(|it| tip.is_continued_by(&state, Some(it)));
+        let segment = segment.ok_or_else(|| Error { retryable: true, ..no_such_name(name) })?;
+        self.histories.uploader(segment).take(tip, &state).await?;
+        Ok(self.taken(segment, tip.newest(), was_foreign))
+    }
+
+    /// Returns the reply for a caller that has to wait.
+    async fn check_holder(&self, tip: &Tip, admission: Admission) -> Result<Option<Taking>, Error> {
+        let TakeHistory { name, options, expired, .. } = self.request;
+        let Some(found) = &tip.found else { return Ok(None) };
+        match admission {
+            Admission::AfterLease(lease) if expired.as_ref() != Some(&found.tag.0) => {
+                let age = if options.standby { Duration::ZERO } else { self.histories.age_of_head(name).await? };
+                Ok(Some(Taking::Leased { tag: found.tag.0.clone(), left: lease.min(LEASE_MAX).saturating_sub(age) }))
+            }
+            Admission::ByForce if !options.force => {
+                let message = format!("cluster {} writes the history of {name}", found.head.terms.cluster);
+                let remedy = match self.histories.setup.lease() {
+                    Some(_) => "pass --take-over".into(),
+                    None => format!("run `cairn global adopt {name} --force`"),
+                };
+                Err(Error::new(Code::Conflict, message).hint(format!("if that cluster is gone, {remedy}")))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    async fn import(&self, tip: &Tip, state: &State, outdated: Option<&Segment>) -> Result<(), Error> {
+        let TakeHistory { name, options, .. } = self.request;
+        if outdated.is_some() && !options.replace {
+            return Err(Error::new(
+                Code::Conflict,
+                format!("this cluster's {name} does not continue the history of that name"),
+            )
+            .hint("load the versions that you need, and then replace them with --force"));
+        }
+        self.service.core.storage.check_restored().await?;
+        let import = download(&self.histories, name, Choice::Newest, tip.epoch(), &self.meter).await?;
+        if let Some(&Segment { id: segment, epoch, .. }) = outdated {
+            // The caller is an embedded node's only agent, so the lease is that of a dead one.
+            if state.lease(segment).is_some() && self.histories.setup.lease().is_some() {
+                self.propose(Command::Release { request: self.step(), segment, epoch }).await?;
+            }
+            self.propose(Command::Unregister { request: self.step(), segment, scope: Scope::Segment }).await?;
+        }
+        self.propose(import).await
+    }
+
+    /// Returns the reply for a segment that may continue although the store has never replied.
+    pub(super) fn offline(&self) -> Option<Taking> {
+        let state = self.service.core.now().state;
+        let segment = state.by_name(&self.request.name).filter(|it| Some(it.id) == self.request.options.offline)?;
+        let is_writing = state.cursors.get(&segment.id)?.state == CursorState::Writing;
+        (is_writing && !self.has_read_tip.load(Ordering::Relaxed)).then(|| self.taken(segment, None, false))
+    }
+
+    fn taken(&self, segment: &Segment, stored: Option<(SegmentId, Version)>, was_foreign: bool) -> Taking {
+        let Segment { id: segment, epoch, head, .. } = *segment;
+        Taking::Done(Some(Taken {
+            segment,
+            epoch,
+            head,
+            cluster: self.service.core.cluster.id(),
+            stored,
+            was_foreign,
+        }))
+    }
+
+    /// Returns a new id. Each attempt plans from the state, so it needs no earlier reply.
+    fn step(&self) -> Request {
+        let core = &self.service.core;
+        until(core, RequestId(core.env.uuid()), self.histories.deadline())
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), Error> {
+        let Service { core, caller } = self.service;
+        match core.cluster.propose_and_see(command.by(caller.who()), self.histories.deadline()).await? {
+            Err(Rejection::NameTaken { .. }) => Err(Error::unavailable("another node has just registered the name")),
+            reply => answer(core, &self.request.name, reply).map(drop),
+        }
+    }
+}
