@@ -81,7 +81,7 @@ fn help_lists_exactly_the_implemented_commands() {
         listed(&["cluster", "--help"]),
         ["status", "peers", "health", "repairs", "upgrade", "recover", "recovery"]
     );
-    assert_eq!(listed(&["global", "--help"]), ["status", "backup", "adopt"]);
+    assert_eq!(listed(&["global", "--help"]), ["status", "backup", "adopt", "key", "verify"]);
     assert_eq!(listed(&["meta", "--help"]), ["backup", "inspect", "restore"]);
     let benches = [
         "save",

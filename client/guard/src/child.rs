@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_client_agent::host::{GuardMessage, GuardedCommand};
 use cairn_client_agent::machine::Ended;
+use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use cairn_client_protocol::lease::Term;
 use cairn_store::proc::{OWN_PROGRAM, Process};
 use rustix::io::Errno;
@@ -34,6 +35,8 @@ pub struct Program {
     pub mount: Option<PathBuf>,
     /// Whether the guard freezes the command when the lease runs out, instead of stopping it.
     pub freezes: bool,
+    /// Whether its large state is saved as an image from the first version on.
+    pub is_server: bool,
     /// The command's user. `None`: the agent's.
     pub user: Option<String>,
     /// The addresses that this machine has while the command runs.
@@ -88,6 +91,7 @@ impl GuardedChild {
             .args(["--stop-signal", &program.stop_signal.to_string(), "--"])
             .args(&program.command)
             .envs(variables.iter().map(|(key, value)| (key, value)))
+            .env_remove(GLOBAL_KEY_VARIABLE)
             // The service manager watches this process, not the command.
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");

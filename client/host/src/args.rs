@@ -12,8 +12,11 @@ use cairn_client_terminal::save_args::{CopiesArgs, SelectionArgs};
 use cairn_client_terminal::values::{lease, state_path};
 use cairn_store::name::Name;
 use cairn_store::segment::Ack;
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 use rustix::process::Signal;
 
+use crate::bucket::{LEASE_DEFAULT, ToArgs};
 use crate::program::ProgramArgs;
 
 /// Bounds of the interval between saves.
@@ -47,6 +50,9 @@ pub struct RunArgs {
     /// is missing.
     #[arg(long, value_name = "PATH", value_parser = state_path())]
     pub state: PathBuf,
+    #[command(flatten)]
+    #[expect(missing_docs, reason = "clap would add them to the help")]
+    pub bucket: ToArgs,
     /// Interval between saves: 100ms to 24h, or never. An unchanged state is not saved.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
     pub(crate) every: Every,
@@ -60,7 +66,8 @@ pub struct RunArgs {
     /// Longest pause of the command for one cut: 1ms to 1h. A cut that needs longer is dropped.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = pause_max, allow_hyphen_values = true)]
     pub(crate) pause_max: Duration,
-    /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires.
+    /// Lease duration, 1s to 1h. The agent renews the lease. Other nodes cannot take over until it expires. With --to, the
+    /// default is 60s.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
     pub lease: Duration,
     /// Action on the command if the lease cannot be renewed in time.
@@ -69,7 +76,7 @@ pub struct RunArgs {
     /// While another node holds the lease, keep the newest version on this node. Take over when the lease expires or
     /// is released.
     #[arg(long)]
-    pub(crate) standby: bool,
+    pub standby: bool,
     #[command(flatten)]
     #[expect(missing_docs, reason = "clap would add them to the help")]
     pub copies: CopiesArgs,
@@ -150,6 +157,18 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
+    /// Records which options were given, and applies the defaults of `--to`.
+    pub fn note_source(&mut self, found: &ArgMatches) {
+        self.copies.note_source(found);
+        if self.bucket.to.is_some() {
+            self.copies.replicas = 0;
+            self.hand_over_after = Every(None);
+            if found.value_source("lease") == Some(ValueSource::DefaultValue) {
+                self.lease = LEASE_DEFAULT;
+            }
+        }
+    }
+
     /// Returns the way in which the state is read, or refuses flags that contradict it.
     pub fn capture(&self) -> Result<Capture, Report> {
         let (capture, flag) =
@@ -163,6 +182,9 @@ impl RunArgs {
                 "cannot track files outside the state",
                 "omit --dereference, and move the targets of links into the state",
             ),
+            _ if self.sync && self.bucket.to.is_some() => {
+                ("needs a cluster, and cannot wait for a bucket", "use --every 1s")
+            }
             _ if self.sync && !has_replica => ("needs a copy on another node", "omit --ack and --replicas"),
             _ => return Ok(capture),
         };

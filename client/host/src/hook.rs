@@ -7,12 +7,14 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_client_agent::host::Hook;
 use cairn_client_files::tree;
 use cairn_client_guard::pauser::PausedTime;
 use cairn_client_protocol::fault::{Fault, FileFault};
+use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -48,6 +50,8 @@ pub struct HookCommands {
     /// Runs after each save, even a failed one, and after each run of `before_save`.
     pub(super) after_save: Option<String>,
     pub(super) heartbeat: Option<String>,
+    /// Whether the saves fail to reach the bucket of `--to`, which suppresses the heartbeat.
+    pub(super) is_behind: Arc<AtomicBool>,
     /// Writes the state to `CAIRN_SNAPSHOT`.
     pub(super) snapshot: Option<String>,
     /// The health check, and its time-out.
@@ -106,6 +110,7 @@ impl Hooks {
             }
             Hook::OnRelease(released) => ("on-release", on_release, epoch(released)),
             Hook::BeforeSave => ("before-save", before_save, None),
+            Hook::Heartbeat(_) if self.commands.is_behind.load(Ordering::Relaxed) => return Ok(()),
             Hook::Heartbeat(saved) => ("heartbeat", heartbeat, Some(("CAIRN_SAVED", saved.to_string().into()))),
             Hook::AfterSave(saved) => {
                 let version = saved.map(|version| version.to_string()).unwrap_or_default();
@@ -190,7 +195,7 @@ async fn run(
         // The shell changes the directory, because this process must not wait for its own mount.
         shell.args(["-c", r#"cd -P "$0" 2>/dev/null; exec sh "$@""#]).arg(folder);
     }
-    shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable);
+    shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable).env_remove(GLOBAL_KEY_VARIABLE);
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     let mut child = shell.spawn().map_err(|error| error.to_string())?;
     let mut group = Group(child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw));

@@ -10,12 +10,14 @@
 //! - `volatile`: marks a state whose fsyncs have not reached its disk; `damage`: the write errors of that disk;
 //! - `local_node`: the local node; `startup`: waits for it; `hang`: notices that its disk hangs;
 //!   `nested`: protects the state of another agent;
+//! - `bucket`: `--to`, with an embedded node in place of a cluster;
 //! - `note`, `status`: reports to the user and the node; `sync_habit`: finds a command that rarely syncs.
 //!
 //! The last save is followed by a search for other writers, which can refuse a move or a release. A write error that the
 //! agent's own sync receives makes the files volatile (R23), and ends the ownership without another save.
 
 pub mod args;
+pub mod bucket;
 mod capture;
 mod damage;
 mod hang;
@@ -36,6 +38,7 @@ mod volatile;
 pub mod workload;
 
 use std::path::Path;
+use std::sync::Arc;
 
 use cairn_client_agent::driver::{AgentConfig, SaveTerms};
 use cairn_client_agent::machine::Settings;
@@ -56,6 +59,7 @@ use rustix::process::Signal;
 use tokio::time::Duration;
 
 use crate::args::{OnOutage, RunArgs};
+use bucket::session::{self, Session};
 use hook::HookCommands;
 use linux::{Application, End, run_agent};
 use local_node::Home;
@@ -92,6 +96,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
             mount: capture.is_mounted().then(|| state.path().into()),
             freezes: args.on_outage == OnOutage::Freeze,
+            is_server: args.bucket.to.is_some(),
             ..args.program.into_program(&args.name, state.path())
         };
         if program.setup().is_unfenced {
@@ -102,7 +107,16 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         }
         let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, snapshot, .. } = args;
         let health = args.health.map(|command| (command, args.health_every));
-        let hooks = HookCommands { on_claim, on_release, before_save, after_save, heartbeat, snapshot, health };
+        let hooks = HookCommands {
+            on_claim,
+            on_release,
+            before_save,
+            after_save,
+            heartbeat,
+            snapshot,
+            health,
+            ..HookCommands::default()
+        };
         let settings = Settings {
             standby: args.standby,
             freezes: program.freezes,
@@ -130,25 +144,60 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         };
         let config =
             AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
-        let application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
-        let mut endpoints = globals.endpoints();
-        let mut candidates = endpoints.clone();
-        loop {
-            let notes = Notes::new(config.name.clone(), globals.output);
-            let mut home = tokio::select! {
-                home = startup::until_served(&candidates, globals.timeout, Some(&config), &notes) => home?,
-                () = signals.end() => return Ok(0),
-            };
-            // A replacement must have the same endpoint: other nodes on this machine may have their own agents.
-            candidates = home.endpoints.iter().take(1).cloned().collect();
-            endpoints.retain(|endpoint| !candidates.contains(endpoint));
-            home.endpoints = [candidates.as_slice(), &endpoints].concat();
-            if run_on_node(&config, &application, (&home, &state, notes), &mut signals).await? == End::Done {
-                return Ok(0);
-            }
-            tracing::warn!("the local node has lost its data directory: waiting for its replacement");
+        let mut application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
+        let Some(store) = args.bucket.store() else {
+            return run_in_cluster(globals, &config, &application, &state, &mut signals).await;
+        };
+        let notes = Notes::new(config.name.clone(), globals.output);
+        let bucket = Session::start(&store, &args.bucket, &config, &state, notes).await?;
+        application.hooks.is_behind = Arc::clone(&bucket.is_behind);
+        tokio::select! {
+            ended = run_with_bucket(globals, &config, &application, (&bucket, &state), &mut signals) => ended,
+            never = bucket.node.keep_running() => match never {},
         }
     })
+}
+
+async fn run_in_cluster(
+    globals: &Globals,
+    config: &AgentConfig,
+    application: &Application,
+    state: &StatePath,
+    signals: &mut Signals,
+) -> Result<u8, Report> {
+    let mut endpoints = globals.endpoints();
+    let mut candidates = endpoints.clone();
+    loop {
+        let notes = Notes::new(config.name.clone(), globals.output);
+        let mut home = tokio::select! {
+            home = startup::until_served(&candidates, globals.timeout, Some(config), &notes) => home?,
+            () = signals.end() => return Ok(0),
+        };
+        // A replacement must have the same endpoint: other nodes on this machine may have their own agents.
+        candidates = home.endpoints.iter().take(1).cloned().collect();
+        endpoints.retain(|endpoint| !candidates.contains(endpoint));
+        home.endpoints = [candidates.as_slice(), &endpoints].concat();
+        if run_on_node(config, application, (&home, state, notes), None, signals).await? == End::Done {
+            return Ok(0);
+        }
+        tracing::warn!("the local node has lost its data directory: waiting for its replacement");
+    }
+}
+
+async fn run_with_bucket(
+    globals: &Globals,
+    config: &AgentConfig,
+    application: &Application,
+    (bucket, state): (&Session<'_>, &StatePath),
+    signals: &mut Signals,
+) -> Result<u8, Report> {
+    loop {
+        let home = Home::find_with(&bucket.node.client(globals.timeout()), None).await?;
+        let notes = Notes::new(config.name.clone(), globals.output);
+        if run_on_node(config, application, (&home, state, notes), Some(bucket), signals).await? == End::Done {
+            return Ok(0);
+        }
+    }
 }
 
 /// `cairn unmount`
@@ -166,6 +215,7 @@ async fn run_on_node(
     config: &AgentConfig,
     application: &Application,
     (home, state, notes): (&Home, &StatePath, Notes),
+    bucket: Option<&Session<'_>>,
     signals: &mut Signals,
 ) -> Result<End, Report> {
     let name = &config.name;
@@ -175,7 +225,11 @@ async fn run_on_node(
     state.give_to(name).map_err(Fault::from)?;
     let cleared = async {
         home.until_unguarded(name, state).await?;
-        program::clear_leftovers(&application.workload).await
+        let slice_lock = program::clear_leftovers(&application.workload).await?;
+        if bucket.is_none() {
+            session::import(home, config, state, &notes).await?;
+        }
+        Ok::<_, Report>(slice_lock)
     };
     let _slice_lock = tokio::select! {
         cleared = cleared => cleared?,
@@ -185,7 +239,13 @@ async fn run_on_node(
         // The command must be able to write its first state into the empty directory.
         application.owner.give_folder(state.path()).map_err(Fault::from)?;
     }
-    run_agent(config.clone(), application.clone(), (home, state.clone(), notes), signals).await
+    let agent = async |signals: &mut Signals| {
+        Box::pin(run_agent(config.clone(), application.clone(), (home, state.clone(), notes), signals)).await
+    };
+    match bucket {
+        Some(bucket) => bucket.run(signals, agent).await,
+        None => agent(signals).await,
+    }
 }
 
 fn save_terms(copies: &CopiesArgs) -> SaveTerms {

@@ -72,6 +72,8 @@ pub enum End {
     Done,
     /// A standby's node has lost its data directory, and with it the agent's locks and status file.
     NodeReplaced,
+    /// Another machine has taken the history of a standby with `--to`.
+    Superseded,
 }
 
 /// Completes the mark of a stopped standby, so that the next agent recognises its copy.

@@ -32,6 +32,8 @@ pub struct Home {
     pub endpoints: Vec<String>,
     /// The node's spool.
     pub spool: Spool,
+    /// A client of this node alone.
+    pub(crate) local: Client,
     cluster: ClusterId,
 }
 
@@ -39,11 +41,17 @@ impl Home {
     /// Returns the first of `endpoints` that is on this machine. Nodes that do not reply within `limit`, or whose
     /// spool cannot be read, are skipped.
     pub async fn find(endpoints: &[String], limit: Duration, on_contact: Option<OnContact>) -> Result<Self, Report> {
+        Self::find_with(&Client::new(endpoints.to_vec(), limit), on_contact).await
+    }
+
+    /// Works like [`Home::find`], with the endpoints, the key and the time-out of a client.
+    pub(crate) async fn find_with(all: &Client, on_contact: Option<OnContact>) -> Result<Self, Report> {
+        let endpoints = all.endpoints();
         let mut remote = None;
         let mut unreachable: Option<Error> = None;
         let mut unreadable = None;
         for endpoint in endpoints {
-            let mut client = Client::new(vec![endpoint.clone()], limit);
+            let mut client = all.redirected(endpoint.clone(), all.timeout());
             if let Some(on_contact) = on_contact.clone() {
                 client = client.telling(on_contact);
             }
@@ -77,7 +85,13 @@ impl Home {
             }
             let others = endpoints.iter().filter(|other| *other != endpoint).cloned();
             let endpoints = std::iter::once(endpoint.clone()).chain(others).collect();
-            return Ok(Self { node: hello.node, endpoints, spool, cluster: hello.cluster });
+            return Ok(Self {
+                node: hello.node,
+                endpoints,
+                spool,
+                local: client.with_timeout(all.timeout()),
+                cluster: hello.cluster,
+            });
         }
         // Prefer the retryable error: a node that did not reply may be the local one.
         Err(match (unreachable.map(Report::from).or(unreadable), remote) {
@@ -92,7 +106,10 @@ impl Home {
 
     /// Returns the client from which the agent makes all others. Fails if an endpoint belongs to another cluster.
     pub async fn client(&self, timeout: Duration) -> Result<Client, Error> {
-        Client::new(self.endpoints.clone(), timeout).resident_in(self.cluster, self.endpoints.first().cloned()).await
+        self.local
+            .with_endpoints(self.endpoints.clone(), timeout)
+            .resident_in(self.cluster, self.endpoints.first().cloned())
+            .await
     }
 
     /// Takes the lock that allows only one agent per name on this node.

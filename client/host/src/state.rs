@@ -300,9 +300,14 @@ impl StatePath {
 
     /// Writes the marker durably.
     pub(crate) fn write_mark(&self, mark: &Mark) -> Result<(), FileFault> {
-        let (path, draft) = (self.mark_path(), self.hidden(".cairn-new"));
+        self.write_beside(MARK_SUFFIX, mark)
+    }
+
+    /// Durably replaces a hidden sibling with a line of JSON.
+    pub(crate) fn write_beside(&self, end: &str, value: &impl serde::Serialize) -> Result<(), FileFault> {
+        let (path, draft) = (self.hidden(end), self.hidden(&format!("{end}-new")));
         let failed = |error: &io::Error| FileFault::new("write", &path, error);
-        let text = serde_json::to_string(mark).map_err(|error| failed(&error.into()))?;
+        let text = serde_json::to_string(value).map_err(|error| failed(&error.into()))?;
         // Remove and recreate the file, so that a symlink placed there by another process is not followed.
         let _ = fs::remove_file(&draft);
         let mut file =

@@ -98,7 +98,7 @@ impl Workload for Program {
     }
 
     fn is_server(&self) -> bool {
-        self.slice.is_some() || std::env::var_os(CHECKSUM_VARIABLE).is_some()
+        self.is_server || self.slice.is_some() || std::env::var_os(CHECKSUM_VARIABLE).is_some()
     }
 
     fn folder(&self) -> &Path {

@@ -145,7 +145,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     };
     match end {
         End::Done => clear(&state, plugin).await.map(|()| 0),
-        End::NodeReplaced => Err(Report::internal("this host's node has lost its data directory")),
+        End::NodeReplaced | End::Superseded => Err(Report::internal("this host's node has lost its data directory")),
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! - `text`: [`View`], which every result implements; `printable`: keeps escape codes from the terminal;
 //! - `transfer`, `segment`, `listing`, `watch`: saves, loads and names; `steer`, `apps`: applications;
-//! - `cluster`, `member`, `upgrade`, `access`: nodes and keys; `global`, `recovery`: global storage and backups.
+//! - `cluster`, `member`, `upgrade`, `access`: nodes and keys; `global`, `history`, `recovery`: global storage and backups.
 
 #![expect(missing_docs, reason = "each type is the result of a command, which docs/cli.md describes")]
 
@@ -13,6 +13,7 @@ mod access;
 mod apps;
 mod cluster;
 mod global;
+mod history;
 mod listing;
 mod member;
 mod printable;
@@ -37,6 +38,7 @@ pub use access::{Access, Invitation, Keys, NewKey, RemovedKey};
 pub use apps::Apps;
 pub use cluster::{Health, Nodes, OneNode, Peers, Repairs, Status};
 pub use global::GlobalStatus;
+pub use history::{Adopted, StoredHistory, VerifiedHistories, VerifiedHistory};
 pub use listing::{Listing, Order};
 pub use member::{Check, Drain, ONE_VOTER, Removal, left_on};
 pub use printable::{Printable, printable};

@@ -26,7 +26,7 @@ pub struct TakeHistory {
 /// The choices of [`TakeHistory`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeOptions {
-    /// Act only if the history has a version, and the cluster lacks the name.
+    /// Act only if the history has a version, and the cluster has never claimed the name.
     pub only_import: bool,
     /// The kind with which a name without a version is registered. `None` makes that an error.
     pub create: Option<Kind>,
@@ -64,19 +64,12 @@ pub struct Taken {
     pub epoch: Epoch,
     /// Its newest version, or 0.
     pub head: Version,
-    /// The new writer.
-    pub writer: WriterId,
-    /// The writer that it has replaced.
-    pub former: Option<WriterId>,
-}
-
-/// One writer of a history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriterId {
     /// Its cluster.
     pub cluster: ClusterId,
-    /// Its number: 1, 2, 3…
-    pub number: u32,
+    /// The history's newest version, with the segment that has saved it. `None` if there is none, or it is unknown.
+    pub stored: Option<(SegmentId, Version)>,
+    /// Whether another cluster had the head.
+    pub was_foreign: bool,
 }
 
 /// Imports one version into a temporary node that only reads global storage.
@@ -104,8 +97,10 @@ pub struct ShowHistory {
 /// The reply to [`ShowHistory`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryStatus {
-    /// The number of the cluster's last writer, or 0.
-    pub writer: u32,
+    /// The segment's newest version, or 0.
+    pub head: Version,
+    /// Whether the segment's last claim has not been released.
+    pub is_claimed: bool,
     /// Whether another machine has taken the history.
     pub is_superseded: bool,
     /// Age of the oldest save that the history lacks.
@@ -119,6 +114,8 @@ pub struct HistoryStatus {
 /// Uploads and confirms the newest version of an embedded node, and then leaves the history to other machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseHistory {
+    /// Only upload and confirm, and let the lease on the head expire.
+    pub keeps_head: bool,
     /// The id under which the work is polled.
     pub request: RequestId,
     /// The name.

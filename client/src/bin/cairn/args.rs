@@ -193,7 +193,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: AccessCommand,
     },
-    /// Inspect global storage, or restore a cluster from it.
+    /// Inspect global storage, create its key, or restore from it.
     Global {
         #[command(subcommand)]
         command: GlobalCommand,
@@ -273,7 +273,7 @@ fn args_of(found: &clap::ArgMatches) -> Result<Args, clap::Error> {
             save.forget_foreign_epoch(found);
             save.copies.note_source(found);
         }
-        (Command::Run(run), Some((_, found))) => run.copies.note_source(found),
+        (Command::Run(run), Some((_, found))) => run.note_source(found),
         (Command::Attend(attend), Some((_, found))) => attend.copies.note_source(found),
         (Command::Service { command: ServiceCommand::Add(add) }, Some((_, found))) => {
             add.note_source(found.subcommand_matches("add").unwrap_or(found));

@@ -3,10 +3,12 @@
 //! - `save`: saves; `segments`: loads, lists, removes and follows segments;
 //! - `ownership`: claims and leases; `orders`: rules, moves and rollbacks; `apps`: the status of applications;
 //! - `nodes`, `cluster`: members and health; `access`: keys; `global`: global storage; `recovery`: backups and restores;
+//! - `bucket`: the commands that need a bucket and no cluster;
 //! - `completions`, `man`: files for packagers.
 
 pub(crate) mod access;
 pub(crate) mod apps;
+pub(crate) mod bucket;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod global;

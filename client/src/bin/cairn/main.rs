@@ -35,7 +35,7 @@ use crate::commands::recovery::{meta, recover};
 use crate::commands::save::node::NodeCache;
 use crate::commands::save::spool;
 use crate::commands::segments::{follow, load, ls, pin, rm, show, watch};
-use crate::commands::{access, apps, cluster, completions, global, man, nodes, orders, recovery, save};
+use crate::commands::{access, apps, bucket, cluster, completions, global, man, nodes, orders, recovery, save};
 
 /// Time that blocking tasks get to clean up after an interruption.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -179,11 +179,20 @@ async fn run_command(
 ) -> Result<u8, Report> {
     let Args { globals, command, .. } = args;
     match command {
-        Command::Save(args) => save::run(&client, node, *args, output).await,
-        Command::Load(args) => load::run(&client, *args, output).await,
+        Command::Save(args) => match args.bucket.store() {
+            Some(store) => Box::pin(bucket::save(&globals, &store, *args, output)).await,
+            None => save::run(&client, node, *args, output).await,
+        },
+        Command::Load(args) => match args.store() {
+            Some(store) => Box::pin(bucket::load(&globals, &store, *args, output)).await,
+            None => load::run(&client, *args, output).await,
+        },
         Command::Ls(args) => ls::run(&client, args, output).await,
         Command::Show(args) => show::show(&client, args, output).await,
-        Command::History(args) => show::history(&client, args, output).await,
+        Command::History(args) => match args.store() {
+            Some(store) => bucket::history(&globals, &store, &args),
+            None => show::history(&client, args, output).await,
+        },
         Command::Rm(args) => rm::run(&client, args, output).await,
         Command::Pin(args) => pin::pin(&client, args, output).await,
         Command::Unpin(args) => pin::unpin(&client, args, output).await,
@@ -227,6 +236,8 @@ async fn run_command(
         Command::Global { command: GlobalCommand::Status } => global::status(&client, output).await,
         Command::Global { command: GlobalCommand::Backup(args) } => global::backup(&client, args, output).await,
         Command::Global { command: GlobalCommand::Adopt(args) } => global::adopt(&client, args, output).await,
+        Command::Global { command: GlobalCommand::Key { rotate } } => bucket::key(&globals, rotate),
+        Command::Global { command: GlobalCommand::Verify(args) } => bucket::verify(&globals, args),
         Command::Meta { command: MetaCommand::Backup(args) } => meta::backup(&client, args, output).await,
         Command::Meta { command: MetaCommand::Inspect(args) } => meta::inspect(&args, output).await,
         Command::Meta { command: MetaCommand::Restore(args) } => meta::restore(&client, args, output).await,

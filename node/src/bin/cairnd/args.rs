@@ -1,5 +1,7 @@
 //! Command-line arguments of `cairnd`.
 
+mod bucket;
+
 use std::path::PathBuf;
 
 use cairn_client_protocol::input::{self, address};
@@ -10,6 +12,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub(crate) use self::bucket::{EmbeddedArgs, HistoryCommand, StoreArgs};
 use crate::config_file;
 use crate::failure::{Failure, USAGE};
 use crate::output::{self, Format};
@@ -82,6 +85,15 @@ pub(crate) enum Command {
     /// Print this machine's address on the route to a cluster.
     #[command(hide = true)]
     OwnAddress(ClusterArgs),
+    /// Run the node of a `cairn` command with --to or --from.
+    #[command(hide = true)]
+    Embedded(EmbeddedArgs),
+    /// Execute the commands of `cairn` that read histories without a node.
+    #[command(hide = true)]
+    History {
+        #[command(subcommand)]
+        command: HistoryCommand,
+    },
     /// Run the demo's application process.
     #[command(hide = true)]
     DemoApp(AppArgs),

@@ -6,15 +6,18 @@
 //! - `recover`: creates a new cluster from a node of a lost one;
 //! - `dev`, `demo`: a local cluster on loopback; `local_cluster`: plans, starts, monitors and stops its processes;
 //! - `config`: checks and prints a configuration; `fsck`: checks a stopped node; `export`: reads a copy from one;
+//! - `embedded`: the node of `cairn --to`; `history`: reads a bucket for `cairn`, which lacks that code;
 //! - `man`: manual pages; `completions`: shell completions.
 
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod demo;
 pub(crate) mod dev;
+pub(crate) mod embedded;
 pub(crate) mod export;
 pub(crate) mod first_keys;
 pub(crate) mod fsck;
+pub(crate) mod history;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod local_cluster;

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use crate::args::Command;
 use crate::commands::{
-    completions, config, demo, dev, export, fsck, init, join, man, own_address, recover, start, up,
+    completions, config, demo, dev, embedded, export, fsck, history, init, join, man, own_address, recover, start, up,
 };
 use crate::data_dir::local_keys;
 use crate::failure::Failure;
@@ -63,6 +63,8 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
         Command::Completions { shell } => Ok(completions::run(shell)),
         Command::Man { dir } => man::run(&dir).map(|()| 0),
         Command::OwnAddress(args) => own_address::run(&args).map(|()| 0),
+        Command::Embedded(args) => embedded::run(&args),
+        Command::History { command } => history::run(command, format),
         Command::DemoApp(args) => demo::app::run(args).map(|()| 0),
     }
 }

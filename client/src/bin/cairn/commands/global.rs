@@ -5,12 +5,16 @@ pub(crate) mod args;
 use std::io::{self, IsTerminal};
 
 use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::history::{TakeOptions, Taken};
 use cairn_client_protocol::wire::BackupOf;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::output::Output;
+use cairn_client_terminal::progress::ProgressLine;
 use cairn_client_terminal::report::Report;
 use cairn_client_views as views;
+use cairn_store::name::Name;
 
+use crate::commands::bucket::note_wait;
 use crate::commands::global::args::{AdoptArgs, StoredArgs};
 use crate::commands::recovery::meta;
 
@@ -30,7 +34,10 @@ pub(crate) async fn backup(client: &Client, args: StoredArgs, output: &Output) -
 }
 
 pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> Result<u8, Report> {
-    let AdoptArgs { cluster, mut options } = args;
+    let AdoptArgs { name, force, cluster, mut options } = args;
+    if let Some(name) = name {
+        return adopt_history(client, &name, force, output).await;
+    }
     let dir = meta::temp_dir()?;
     let backup = match client.backup_of(BackupOf::Manifests(cluster), &dir.path().join("manifests"), false).await {
         Ok(backup) => backup,
@@ -48,6 +55,16 @@ pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> 
     }
     options.yes |= is_unconfirmed;
     meta::begin(client, backup, options, output).await
+}
+
+async fn adopt_history(client: &Client, name: &Name, force: bool, output: &Output) -> Result<u8, Report> {
+    let options = TakeOptions { force, replace: force, ..TakeOptions::default() };
+    let taken = client
+        .take_history(name, options, ProgressLine::default().observer(), |left| note_wait(output, left))
+        .await?;
+    let Taken { head, epoch, .. } = taken.ok_or_else(|| Report::internal("the node has not taken the history"))?;
+    output.print(&views::Adopted { name, head, epoch })?;
+    Ok(0)
 }
 
 /// Warns if the backup that the node has just sent may lack versions. A node of 0.2.0 only logs that.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use cairn_client_host::bucket::ToArgs;
 use cairn_client_protocol::request_id;
 use cairn_client_terminal::save_args::{CopiesArgs, SelectionArgs};
 use cairn_client_terminal::values::{epoch, path, version};
@@ -20,6 +21,8 @@ pub(crate) struct SaveArgs {
     /// not saved.
     #[arg(value_name = "FILE|DIR|-", value_parser = path())]
     pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) bucket: ToArgs,
     #[command(flatten)]
     pub(crate) copies: CopiesArgs,
     #[command(flatten)]
@@ -45,11 +48,11 @@ pub(crate) struct SaveArgs {
     #[arg(long = "label", value_name = "K=V", value_parser = parse_label)]
     labels: Vec<(String, String)>,
     /// Pin the version, so that retention never removes it.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "to")]
     pub(crate) pin: bool,
     /// Move FILE into the node's storage instead of copying it. Not for directories. If the command is killed, FILE may
     /// remain as a read-only hard link to the node's copy: save it again, or replace it with a copy, before writing to it.
-    #[arg(long = "move")]
+    #[arg(long = "move", conflicts_with = "to")]
     pub(crate) take: bool,
     /// Send the bytes to the contacted node over the network. By default, only a machine without a node does that.
     #[arg(long)]

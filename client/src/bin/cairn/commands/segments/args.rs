@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client_files::tree::Owner;
+use cairn_client_host::bucket::{Store, store_url};
 use cairn_client_protocol::input::{size, time};
 use cairn_client_protocol::request_id;
 use cairn_client_requests::fetch::Range;
@@ -15,7 +16,6 @@ use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 use cairn_store::time::WallTime;
-use clap::ValueEnum;
 
 /// Time by which the cluster's clock may be ahead of this machine's.
 const CLOCK_SKEW_MILLIS_MAX: u64 = 5 * 60_000;
@@ -47,9 +47,17 @@ pub(crate) struct WhichArgs {
     pub(crate) at: Option<WallTime>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FromArg {
     Global,
+    Url(String),
+}
+
+fn source(text: &str) -> Result<FromArg, String> {
+    match text {
+        "global" => Ok(FromArg::Global),
+        url => store_url(url).map(FromArg::Url).map_err(|why| format!("{why}, or `global`")),
+    }
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -79,9 +87,13 @@ pub(crate) struct LoadArgs {
     /// the file at the printed path is deleted after an hour.
     #[arg(long, conflicts_with_all = ["claim", "labels", "at", "prefix"])]
     pub(crate) stale: bool,
-    /// Load only from global storage, not from other nodes.
-    #[arg(long, value_enum, value_name = "SOURCE", conflicts_with = "stale")]
+    /// With `global`, load from the cluster's global storage, not from other nodes. With a URL, read the history in that
+    /// bucket or directory, without a cluster.
+    #[arg(long, value_parser = source, value_name = "SOURCE", conflicts_with = "stale")]
     pub(crate) from: Option<FromArg>,
+    /// With --from URL: the data has no encryption key.
+    #[arg(long, requires = "from")]
+    unencrypted: bool,
     /// Write only this byte range. Not supported when a directory is unpacked.
     #[arg(long, value_name = "OFFSET:LEN", value_parser = range, requires = "out")]
     pub(crate) range: Option<Range>,
@@ -99,6 +111,13 @@ pub(crate) struct LoadArgs {
     /// the extents of a patched file follow.
     #[arg(long, hide = true, conflicts_with_all = ["out", "stale"])]
     pub(crate) peek: bool,
+}
+
+impl LoadArgs {
+    pub(crate) fn store(&self) -> Option<Store> {
+        let Some(FromArg::Url(url)) = self.from.clone() else { return None };
+        Some(Store { url, unencrypted: self.unencrypted })
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -149,6 +168,18 @@ pub(crate) struct HistoryArgs {
     /// unless it has an offset.
     #[arg(long, value_name = "WHEN", value_parser = when)]
     pub(crate) since: Option<WallTime>,
+    /// Read the history in this bucket or directory, without a cluster.
+    #[arg(long, value_name = "URL", value_parser = store_url)]
+    from: Option<String>,
+    /// With --from URL: the data has no encryption key.
+    #[arg(long, requires = "from")]
+    unencrypted: bool,
+}
+
+impl HistoryArgs {
+    pub(crate) fn store(&self) -> Option<Store> {
+        Some(Store { url: self.from.clone()?, unencrypted: self.unencrypted })
+    }
 }
 
 #[derive(Debug, clap::Args)]

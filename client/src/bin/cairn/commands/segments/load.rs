@@ -104,6 +104,7 @@ async fn load(
     output: &Output,
 ) -> Result<(), Report> {
     let start = Instant::now();
+    let is_temporary = args.stale || args.store().is_some();
     let to_stdout = args.out.as_deref().is_some_and(destination::is_stdout);
     let to_null = args.out.as_deref().is_some_and(destination::is_null);
     let to_stream = to_stdout || to_null;
@@ -128,7 +129,7 @@ async fn load(
         }
         None => None,
     };
-    let (claims, stale) = (args.claim, args.stale);
+    let claims = args.claim;
     let progress = ProgressLine::default();
     let options = LoadOptions {
         version,
@@ -168,7 +169,7 @@ async fn load(
     }
     let path = match &shown {
         // The node keeps no file for the caller, so print the output path instead.
-        Some(out) if stale || !deliver::has_own_file(&loaded.path) => (!to_stream).then(|| out.clone()),
+        Some(out) if is_temporary || !deliver::has_own_file(&loaded.path) => (!to_stream).then(|| out.clone()),
         _ => Some(loaded.path.clone()).filter(|path| deliver::has_own_file(path)),
     };
     let stored = client.stored_form(&loaded, args.on).await;

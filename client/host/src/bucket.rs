@@ -1,0 +1,17 @@
+//! `--to` and `--from`: commands that need a bucket and no cluster.
+//!
+//! ```text
+//! start a node ─► take the history ─► check the mark ─► run the agent ─► upload, confirm, release
+//! ```
+//!
+//! - `args`: the flags; `node`: the embedded node, a child process;
+//! - `lineage`: decides whether the local files continue the history;
+//! - `session`: the steps before, during and after one run of the agent.
+
+mod args;
+mod lineage;
+mod node;
+pub(crate) mod session;
+
+pub use args::{Store, ToArgs, store_url};
+pub use node::{EmbeddedNode, LEASE_DEFAULT, connect, with_hint};

@@ -1,0 +1,101 @@
+//! The flags that name a bucket.
+
+use std::path::{Path, PathBuf, absolute};
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_client_files::sibling;
+use cairn_client_protocol::api::history::TakeOptions;
+use cairn_client_protocol::input::duration;
+use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
+use cairn_client_terminal::programs::find_cairnd;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::values::path;
+use cairn_store::segment::Kind;
+
+/// The flags of `cairn run` and `cairn save` for a bucket.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ToArgs {
+    /// Save to a bucket or a directory, without a cluster: s3://BUCKET/PREFIX, gs://…, az://… or a path with a slash.
+    /// CAIRN_GLOBAL_KEY names the key file that encrypts the data.
+    #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with_all = ["replicas", "ack", "archive"])]
+    pub to: Option<String>,
+    /// With --to: do not encrypt the data.
+    #[arg(long, requires = "to")]
+    unencrypted: bool,
+    /// With --to: fail if the name has no version yet, as after a mistake in the URL.
+    #[arg(long, requires = "to")]
+    must_exist: bool,
+    /// With --to: continue the history of a cluster that is gone.
+    #[arg(long, requires = "to")]
+    take_over: bool,
+    /// With --to: keep each version that is at most this much older than the newest. Default: as before, or 24h.
+    #[arg(long, requires = "to", value_name = "TIME", value_parser = duration::parse)]
+    pub(super) retain_within: Option<Duration>,
+    /// With --to: also keep the last version of N days. Default: as before, or 7.
+    #[arg(long, requires = "to", value_name = "N")]
+    pub(super) retain_daily: Option<u32>,
+    /// With --to: directory for the local copies. Default: a hidden one beside --state, or a temporary one for a save.
+    #[arg(long, requires = "to", value_name = "DIR", value_parser = path())]
+    pub node_dir: Option<PathBuf>,
+}
+
+impl ToArgs {
+    /// Returns the store, or `None` without `--to`.
+    pub fn store(&self) -> Option<Store> {
+        Some(Store { url: self.to.clone()?, unencrypted: self.unencrypted })
+    }
+
+    /// Returns the data directory of an agent's node.
+    pub fn node_dir_of(&self, state: &Path) -> PathBuf {
+        self.node_dir.clone().unwrap_or_else(|| sibling(state, ".", ".cairn-node"))
+    }
+
+    /// Returns the options for a state of this kind. The node's versions are only copies, so the history replaces them.
+    pub fn take_options(&self, kind: Kind) -> TakeOptions {
+        TakeOptions {
+            create: (!self.must_exist).then_some(kind),
+            replace: true,
+            force: self.take_over,
+            ..TakeOptions::default()
+        }
+    }
+}
+
+/// A bucket or a directory with histories. Only `cairnd` has the code to access it.
+#[derive(Clone, Debug)]
+pub struct Store {
+    /// A result of [`store_url`].
+    pub url: String,
+    /// Whether to use no key.
+    pub unencrypted: bool,
+}
+
+impl Store {
+    /// Returns a subcommand of `cairnd` for this store.
+    pub fn command(&self, words: &[&str]) -> Result<Command, Report> {
+        let mut command = Command::new(find_cairnd("install both programs")?.as_ref());
+        command.args(words).arg(format!("--url={}", self.url)).args(self.unencrypted.then_some("--unencrypted"));
+        // The command may run again after a load has replaced the working directory.
+        command.envs(Self::key_file().map(|file| (GLOBAL_KEY_VARIABLE, file)));
+        Ok(command)
+    }
+
+    /// Returns the absolute path of the key file, unless the variable has the text of one.
+    pub fn key_file() -> Option<PathBuf> {
+        absolute(std::env::var_os(GLOBAL_KEY_VARIABLE)?).ok().filter(|file| file.exists())
+    }
+}
+
+/// Parses a URL, or makes a path absolute. A single word is refused, because it may be meant as a node or a bucket.
+pub fn store_url(text: &str) -> Result<String, String> {
+    match text {
+        _ if text.contains("://") => Ok(text.into()),
+        _ if text.contains('/') => {
+            let path = absolute(text).map_err(|error| error.to_string())?;
+            let path = path.canonicalize().unwrap_or(path);
+            path.into_os_string().into_string().map_err(|_| "the absolute path is not UTF-8".into())
+        }
+        _ => Err("expected a URL such as s3://BUCKET/PREFIX, or a path such as ./backup".into()),
+    }
+}

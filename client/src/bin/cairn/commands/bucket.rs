@@ -1,0 +1,107 @@
+//! The commands with `--to` or `--from URL`, `cairn global key` and `cairn global verify`.
+//!
+//! A save or a load is the ordinary command, on an embedded node. `cairnd` executes the others.
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_client_files::folder_of;
+use cairn_client_host::bucket::{EmbeddedNode, LEASE_DEFAULT, Store};
+use cairn_client_terminal::destination;
+use cairn_client_terminal::globals::Globals;
+use cairn_client_terminal::output::Output;
+use cairn_client_terminal::programs::find_cairnd;
+use cairn_client_terminal::progress::ProgressLine;
+use cairn_client_terminal::report::Report;
+use cairn_client_terminal::save_args::AckArg;
+use cairn_store::name::Name;
+use cairn_store::segment::Kind;
+use clap::ValueEnum;
+
+use crate::commands::global::args::VerifyArgs;
+use crate::commands::save::args::SaveArgs;
+use crate::commands::save::node::NodeCache;
+use crate::commands::segments::args::{HistoryArgs, LoadArgs};
+use crate::commands::{save, segments};
+
+pub(crate) async fn save(
+    globals: &Globals,
+    store: &Store,
+    mut args: SaveArgs,
+    output: &Output,
+) -> Result<u8, Report> {
+    let node =
+        EmbeddedNode::writing(store, &args.bucket, args.bucket.node_dir.as_deref(), LEASE_DEFAULT, false).await?;
+    let client = node.client(globals.timeout());
+    let name = args.name.clone();
+    let options = args.bucket.take_options(if args.file.is_dir() { Kind::Tree } else { Kind::File });
+    client.take_history(&name, options, ProgressLine::default().observer(), |left| note_wait(output, left)).await?;
+    args.copies.replicas = 0;
+    args.copies.ack = AckArg::Global;
+    args.copies.is_typed = true;
+    args.claim = true;
+    let saved = save::run(&client, &NodeCache::default(), args, output).await;
+    // The save has confirmed its version. After a failure, the next command should not have to wait either.
+    if let Err(error) = client.release_history(&name, false, ProgressLine::default().observer()).await
+        && saved.is_ok()
+    {
+        output.warn(&format!("the next writer has to wait for the lease: {error}"));
+    }
+    saved
+}
+
+pub(crate) fn note_wait(output: &Output, left: Duration) {
+    output.note(format_args!("waiting {} s for the lease of another machine to end", left.as_secs() + 1));
+}
+
+pub(crate) async fn load(
+    globals: &Globals,
+    store: &Store,
+    mut args: LoadArgs,
+    output: &Output,
+) -> Result<u8, Report> {
+    let out = args.out.as_deref().ok_or_else(|| Report::invalid("--from URL needs --out", "add --out PATH"))?;
+    if args.claim || args.on.is_some() || args.names.prefix.is_some() || !args.which.labels.is_empty() {
+        return Err(Report::invalid("--claim, --on, --prefix and --label need a cluster", "omit them, or --from"));
+    }
+    // The disk of the output is the likeliest to have room.
+    let parent = match destination::is_stdout(out) || destination::is_null(out) {
+        true => std::env::temp_dir(),
+        false => folder_of(destination::around_working_dir(out).as_deref().unwrap_or(out)).into(),
+    };
+    let node = EmbeddedNode::reading(store, &parent).await?;
+    let client = node.client(globals.timeout());
+    let choice = (args.which.version.take(), args.which.at.take());
+    for name in &args.names.names {
+        client.read_history(name, choice, ProgressLine::default().observer()).await?;
+    }
+    segments::load::run(&client, args, output).await
+}
+
+pub(crate) fn history(globals: &Globals, store: &Store, args: &HistoryArgs) -> Result<u8, Report> {
+    let mut command = store.command(&["history", "list"])?;
+    command.args(args.since.map(|since| format!("--since={}", since.0)));
+    delegate(globals, command, [args.name.as_str()])
+}
+
+pub(crate) fn verify(globals: &Globals, VerifyArgs { url, names, unencrypted }: VerifyArgs) -> Result<u8, Report> {
+    delegate(globals, Store { url, unencrypted }.command(&["history", "verify"])?, names.iter().map(Name::as_str))
+}
+
+pub(crate) fn key(globals: &Globals, rotate: Option<PathBuf>) -> Result<u8, Report> {
+    let mut command = Command::new(find_cairnd("install both programs")?.as_ref());
+    command.args(["history", "key"]);
+    delegate(globals, command, rotate)
+}
+
+/// Replaces this process with `cairnd`. Returns only if that fails.
+fn delegate(
+    globals: &Globals,
+    mut command: Command,
+    operands: impl IntoIterator<Item: AsRef<std::ffi::OsStr>>,
+) -> Result<u8, Report> {
+    command.args(globals.output.to_possible_value().iter().flat_map(|format| ["-o", format.get_name()]));
+    Err(Report::io("cannot start cairnd")(command.arg("--").args(operands).exec()))
+}

@@ -1,0 +1,62 @@
+//! Arguments of the hidden commands through which `cairn` uses a bucket.
+
+use std::path::PathBuf;
+
+use cairn_store::name::Name;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StoreArgs {
+    /// URL of the store, or the absolute path of a directory.
+    #[arg(long)]
+    pub(crate) url: String,
+    /// Use no key.
+    #[arg(long)]
+    pub(crate) unencrypted: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EmbeddedArgs {
+    #[command(flatten)]
+    pub(crate) store: StoreArgs,
+    /// Data directory.
+    #[arg(long)]
+    pub(crate) dir: PathBuf,
+    /// Lease on each head, in milliseconds. Without it, the node only reads the store.
+    #[arg(long)]
+    pub(crate) lease_ms: Option<u64>,
+    /// Replace the head for each renewal of an agent's lease.
+    #[arg(long)]
+    pub(crate) fenced: bool,
+    /// Set a configuration key.
+    #[arg(long)]
+    pub(crate) set: Vec<String>,
+    /// Exit immediately when the parent process PID exits.
+    #[arg(long, value_name = "PID")]
+    pub(crate) die_with_parent: u32,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum HistoryCommand {
+    /// List the versions of a name.
+    List {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Earliest time, in milliseconds since 1970.
+        #[arg(long, default_value_t = 0)]
+        since: u64,
+        /// Name of the segment.
+        name: Name,
+    },
+    /// Check every object of these names, or of all.
+    Verify {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Names of the segments.
+        names: Vec<Name>,
+    },
+    /// Print a new key.
+    Key {
+        /// Put it at the start of this key file instead.
+        rotate: Option<PathBuf>,
+    },
+}

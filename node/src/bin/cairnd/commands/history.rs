@@ -1,0 +1,90 @@
+//! `cairn history --from`, `cairn global verify` and `cairn global key`. They need no node, and never write to the store.
+
+mod key;
+mod store;
+
+use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
+use cairn_node::history::explain;
+use cairn_node_history::{Error, History, Verified};
+use cairn_store::name::Name;
+use cairn_store::time::WallTime;
+
+use crate::args::{HistoryCommand, StoreArgs};
+use crate::failure::{CORRUPT, Failure, NOT_FOUND, UNAVAILABLE};
+use crate::output::{self, Format};
+use crate::small_runtime;
+
+pub(crate) fn run(command: HistoryCommand, format: Format) -> Result<u8, Failure> {
+    match command {
+        HistoryCommand::List { store, since, name } => {
+            small_runtime()?.block_on(list(&store, &name, WallTime(since), format))
+        }
+        HistoryCommand::Verify { store, names } => small_runtime()?.block_on(verify(&store, names, format)),
+        HistoryCommand::Key { rotate: Some(file) } => key::rotate(&file).map(|()| 0),
+        HistoryCommand::Key { rotate: None } => key::print().map(|()| 0),
+    }
+}
+
+async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -> Result<u8, Failure> {
+    let (host, secrets) = store.open()?;
+    let versions = History::new(host, secrets, name).versions().await.map_err(|error| explain(name, error))?;
+    if versions.is_empty() {
+        return Err(lacks(store, &format!("version of {name}")));
+    }
+    print(&StoredHistory::new(name, versions.into_iter().filter(|(_, created)| *created >= since)), format)?;
+    Ok(0)
+}
+
+async fn verify(store: &StoreArgs, mut names: Vec<Name>, format: Format) -> Result<u8, Failure> {
+    let (host, secrets) = store.open()?;
+    let is_all = names.is_empty();
+    if is_all {
+        let unlisted = |error| Failure::new(format!("cannot list the histories: {error}")).exit(UNAVAILABLE);
+        names.extend(History::names(&*host).await.map_err(unlisted)?);
+    }
+    let mut histories = Vec::new();
+    for name in names {
+        if format == Format::Table {
+            output::note(&format!("verifying {name}"));
+        }
+        match cairn_node_history::verify(&History::new(host.clone(), secrets.clone(), &name)).await {
+            Ok(verified) => histories.push(view_of(name, verified)),
+            Err(Error::NoVersion) if is_all => {}
+            // One unreadable head must not hide the other names.
+            Err(Error::Unreadable { key, flaw }) => {
+                histories.push(view_of(name, Verified { flaws: [(key, flaw)].into(), ..Verified::default() }))
+            }
+            Err(error) => return Err(explain(&name, error).into()),
+        }
+    }
+    if histories.is_empty() {
+        return Err(lacks(store, "history"));
+    }
+    let is_intact = histories.iter().all(VerifiedHistory::is_intact);
+    print(&VerifiedHistories { histories }, format)?;
+    Ok(if is_intact { 0 } else { CORRUPT })
+}
+
+fn view_of(name: Name, verified: Verified) -> VerifiedHistory {
+    VerifiedHistory {
+        name,
+        objects: verified.objects,
+        keys: verified.secrets.iter().map(ToString::to_string).collect(),
+        problems: verified.flaws.iter().map(|(key, flaw)| format!("{key} {flaw}")).collect(),
+        lost: verified.lost.into_iter().collect(),
+    }
+}
+
+fn lacks(store: &StoreArgs, what: &str) -> Failure {
+    Failure::new(format!("{} has no {what}", store.url)).exit(NOT_FOUND).hint("check the URL and the name")
+}
+
+fn print(view: &impl View, format: Format) -> Result<(), Failure> {
+    let text = match format {
+        Format::Table => Ok(view.table()),
+        Format::Json => serde_json::to_string_pretty(&Document::new(view)),
+        Format::Jsonl => view.lines().map(|lines| lines.join("\n")),
+    };
+    output::line(&text.map_err(|error| Failure::new(format!("cannot print: {error}")))?);
+    Ok(())
+}

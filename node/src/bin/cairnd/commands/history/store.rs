@@ -1,0 +1,64 @@
+//! The store and the key that `cairn` has passed on.
+
+use std::path::{Path, absolute};
+use std::sync::Arc;
+
+use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
+use cairn_node::config::{NO_KEY, read_secrets};
+use cairn_node::env::real::{StoredObjects, SystemClock, SystemRng, TokioSpawn};
+use cairn_node::global::history::HistoryHost;
+use cairn_node_history::format::secrets::Secrets;
+use url::Url;
+
+use crate::args::StoreArgs;
+use crate::failure::{Failure, USAGE};
+
+impl StoreArgs {
+    /// Returns the value of `global.url`. A missing directory may be an unmounted one, so it is never created.
+    pub(crate) fn url(&self) -> Result<String, Failure> {
+        let url = Url::from_file_path(&self.url).map_or_else(|()| self.url.clone(), String::from);
+        let folder =
+            Url::parse(&url).ok().filter(|url| url.scheme() == "file").and_then(|url| url.to_file_path().ok());
+        match folder.filter(|folder| !folder.is_dir()) {
+            Some(missing) => Err(invalid(
+                format!("there is no directory {}", missing.display()),
+                "create it, or mount its file system",
+            )),
+            None => Ok(url),
+        }
+    }
+
+    /// Returns the value of `global.key`, in which a path is absolute.
+    pub(crate) fn key(&self) -> Result<String, Failure> {
+        match std::env::var(GLOBAL_KEY_VARIABLE).unwrap_or_default() {
+            _ if self.unencrypted => Ok(NO_KEY.into()),
+            key if key.is_empty() => Err(invalid(
+                format!("there is no encryption key: {GLOBAL_KEY_VARIABLE} is not set"),
+                "set it to your key file; `cairn global key > app.key` creates one, and --unencrypted needs none",
+            )),
+            key if Path::new(&key).exists() => Ok(absolute(key)?.to_string_lossy().into()),
+            key => Ok(key),
+        }
+    }
+
+    /// Checks the URL and the key, without a request.
+    pub(crate) fn open(&self) -> Result<(Arc<HistoryHost>, Secrets), Failure> {
+        let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+        let objects = StoredObjects::open(&self.url()?, variables).map_err(|why| {
+            invalid(format!("cannot use the store: {why}"), "see docs/global-storage.md for the supported URLs")
+        })?;
+        let secrets =
+            read_secrets(&self.key()?, Path::new("")).map_err(|error| invalid(error.message, &error.hint))?;
+        let host = HistoryHost {
+            objects: Arc::new(objects),
+            clock: Arc::new(SystemClock::default()),
+            rng: Arc::new(SystemRng::default()),
+            spawn: Arc::new(TokioSpawn),
+        };
+        Ok((Arc::new(host), secrets))
+    }
+}
+
+fn invalid(message: String, hint: &str) -> Failure {
+    Failure::new(message).exit(USAGE).hint(hint)
+}
