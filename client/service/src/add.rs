@@ -1,5 +1,6 @@
 //! `cairn service add`: plans the files, checks the machine, installs them, and waits for the agent.
 
+mod bucket;
 mod plan;
 mod wait;
 
@@ -8,9 +9,11 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 
 use cairn_client_files::folder_of;
+use cairn_client_host::bucket::Store;
 use cairn_client_host::local_node::Home;
 use cairn_client_host::state::read_mark_of;
 use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::apps::WarningKind;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::output::Output;
@@ -26,6 +29,13 @@ use crate::unit::{Unit, systemctl};
 use crate::workload::Workload;
 use crate::{checks, flows};
 use plan::Plan;
+use wait::Ready;
+
+/// The place to which the agent saves.
+enum Target {
+    Cluster { home: Box<Home>, client: Client },
+    Bucket(Store),
+}
 
 /// The result of the command.
 #[derive(Serialize)]
@@ -37,12 +47,14 @@ struct Added<'a> {
     /// This machine's node, and the one that runs the application. `None` for a dry run.
     node: Option<NodeName>,
     owner: Option<NodeName>,
+    #[serde(skip)]
+    to: Option<&'a str>,
 }
 
 impl View for Added<'_> {
     fn table(&self) -> String {
         let (name, files) = (self.name, self.files.iter());
-        let Some((node, owner)) = self.node.as_ref().zip(self.owner.as_ref()) else {
+        let Some(node) = &self.node else {
             let place = |file: &Generated| if file.is_appended { "at the end of " } else { "" };
             let texts = files.map(|file| format!("# {}{}\n{}", place(file), file.path.display(), file.text));
             return texts.collect::<Vec<_>>().join("\n");
@@ -53,9 +65,11 @@ impl View for Added<'_> {
             false => "kept",
         };
         let written: String = files.map(|file| format!("{} {}\n", verb(file), file.path.display())).collect();
-        match node == owner {
-            true => format!("{written}{name} runs on {node}"),
-            false => format!("{written}{name} runs on {owner}, and {node} stands by"),
+        match (&self.owner, self.to) {
+            (None, _) => format!("{written}this machine stands by for {name}"),
+            (_, Some(url)) => format!("{written}{name} runs, and is saved to {url}"),
+            (Some(owner), None) if owner == node => format!("{written}{name} runs on {node}"),
+            (Some(owner), None) => format!("{written}{name} runs on {owner}, and {node} stands by"),
         }
     }
 }
@@ -68,12 +82,25 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     let plan = Plan::new(globals, args).await?;
     let (name, unit) = (&plan.run.name, Unit::of_agent(&plan.run.name));
     let changed = !plan.files.iter().all(Generated::is_current);
-    let added = Added { name, unit: &unit.0, files: &plan.files, changed, node: None, owner: None };
+    let added = Added {
+        name,
+        unit: &unit.0,
+        files: &plan.files,
+        changed,
+        node: None,
+        owner: None,
+        to: plan.run.bucket.to.as_deref(),
+    };
     if dry_run {
         return output.print(&added);
     }
-    let home = Home::find(&globals.endpoints(), globals.timeout(), None).await?;
-    let client = home.client(globals.timeout()).await?;
+    let target = match plan.run.bucket.store() {
+        Some(store) => Target::Bucket(store),
+        None => {
+            let home = Home::find(&globals.endpoints(), globals.timeout(), None).await?;
+            Target::Cluster { client: home.client(globals.timeout()).await?, home: home.into() }
+        }
+    };
     let is_active = unit.show(["ActiveState"]).await? == ["active"];
     if let Some(workload) = &plan.workload {
         workload.check_alone().await?;
@@ -83,31 +110,41 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         workload.fetch_images().await?;
     }
     if changed || !is_active {
-        if !is_active {
+        if !is_active && let Target::Cluster { home, .. } = &target {
             // An agent that was started by hand has the lock.
             unit.stop().await?;
             home.lock(name)?;
         }
         checks::state(&plan.run, is_active)?;
-        let is_first = check_data(&plan, &home, &client, output).await?;
+        let is_first = check_data(&plan, &target, output).await?;
         install(&plan, &unit, is_first, output).await?;
     }
     unit.call("enable").run().await?;
-    let app = wait::until_ready(name, &unit, &home.node, &client, globals.timeout, output).await?;
-    if app.node.as_ref() == Some(&home.node) && checks::is_blank(&plan.run.state) {
+    let check = async || match &target {
+        Target::Cluster { home, client } => wait::readiness_in_cluster(client, name, &home.node).await,
+        Target::Bucket(_) => Ok(bucket::readiness(&plan.run).await),
+    };
+    let Ready { node, app } = wait::until_ready(name, &unit, check, globals.timeout, output).await?;
+    let (owner, mut warnings) = app.map(|app| (app.node, app.warnings)).unwrap_or_default();
+    if owner.as_ref() == Some(&node) && checks::is_blank(&plan.run.state) {
         output.warn(&format!("{} is still empty; check that the application writes there", plan.run.state.display()));
     }
-    app.warnings.iter().for_each(|warning| output.warn(&warning.message));
-    output.print(&Added { node: Some(home.node), owner: app.node, ..added })
+    // The first save of an empty state is not due yet.
+    warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
+    warnings.iter().for_each(|warning| output.warn(&warning.message));
+    output.print(&Added { node: Some(node), owner, ..added })
 }
 
 /// Checks that the data has room here and on other nodes. Returns whether it becomes the first version.
-async fn check_data(plan: &Plan, home: &Home, client: &Client, output: &Output) -> Result<bool, Report> {
+async fn check_data(plan: &Plan, target: &Target, output: &Output) -> Result<bool, Report> {
     let run = &plan.run;
-    let saved_size = match client.show(&run.name).await {
-        Ok(shown) => shown.summary.size.or(shown.lease.map(|_| 0)),
-        Err(error) if error.code == Code::NotFound => None,
-        Err(error) => return Err(error.into()),
+    let (saved_size, node_dir, place) = match target {
+        Target::Cluster { home, client } => {
+            (size_in_cluster(client, &run.name).await?, home.spool.dir().into(), "cluster")
+        }
+        Target::Bucket(store) => {
+            (bucket::has_version(store, &run.name).await?.then_some(0), run.bucket.node_dir_of(&run.state), "bucket")
+        }
     };
     let is_new_here = read_mark_of(&run.state).is_none();
     let volumes = match &plan.workload {
@@ -118,7 +155,7 @@ async fn check_data(plan: &Plan, home: &Home, client: &Client, output: &Output) 
     let unused = volumes.iter().chain(is_new_here.then_some(&run.state));
     for path in unused.filter(|path| saved_size.is_some() && !is_installed && !checks::is_blank(path)) {
         let (name, path) = (&run.name, path.display());
-        output.warn(&format!("{name} already has data in the cluster, so the files in {path} are kept but not used"));
+        output.warn(&format!("{name} already has data in the {place}, so the files in {path} are kept but not used"));
     }
     let mut first_size = 0;
     if is_new_here {
@@ -130,11 +167,21 @@ async fn check_data(plan: &Plan, home: &Home, client: &Client, output: &Output) 
         }
         // The node holds one copy, and receives the next. Without a mount, the agent also keeps a mirror there.
         let copies = if run.capture()?.is_mounted() { 2 } else { 3 };
-        checks::room(&[(&run.state, arriving), (home.spool.dir(), copies * saved_size.unwrap_or(first_size))])?;
+        checks::room(&[(&run.state, arriving), (&node_dir, copies * saved_size.unwrap_or(first_size))])?;
     }
-    checks::cluster(&client.nodes().await?, &home.node, first_size, run.sync && !run.allow_single_copy)?
-        .inspect(|warning| output.warn(warning));
+    if let Target::Cluster { home, client } = target {
+        checks::cluster(&client.nodes().await?, &home.node, first_size, run.sync && !run.allow_single_copy)?
+            .inspect(|warning| output.warn(warning));
+    }
     Ok(saved_size.is_none())
+}
+
+async fn size_in_cluster(client: &Client, name: &Name) -> Result<Option<u64>, Report> {
+    match client.show(name).await {
+        Ok(shown) => Ok(shown.summary.size.or(shown.lease.map(|_| 0))),
+        Err(error) if error.code == Code::NotFound => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Returns the directories of the original volumes. If they are about to be copied, says which data each volume gets.

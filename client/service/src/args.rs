@@ -16,7 +16,7 @@ pub(crate) const VOLUMES_STATE: &str = "/var/lib/cairn-volumes/NAME/";
 /// period the 10 s that an engine gives each container.
 const DEFAULTS: [(&str, &str); 3] = [("lease", "15s"), ("on_outage", "freeze"), ("grace", "1m")];
 /// The flags that `cairn service add` writes itself, after it has completed their values.
-const REWRITTEN: [&str; 5] = ["state", "standby", "container", "compose", "unit"];
+const REWRITTEN: [&str; 7] = ["state", "to", "node_dir", "standby", "container", "compose", "unit"];
 
 /// The subcommands of `cairn service`.
 #[derive(Debug, clap::Subcommand)]
@@ -51,8 +51,9 @@ pub struct AddArgs {
 fn for_service(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
         "state" => arg.required(false).default_value(VOLUMES_STATE),
-        // These are implied.
-        "standby" | "container" => arg.hide(true),
+        "standby" => arg.help("With --to: wait while another machine runs the application. A cluster implies this"),
+        // This is implied.
+        "container" => arg.hide(true),
         id => match default_of(id) {
             Some(value) => arg.default_value(value),
             None => arg,
@@ -67,9 +68,11 @@ fn default_of(id: &str) -> Option<&'static str> {
 impl AddArgs {
     /// Records the flags for the agent, in an order that does not depend on the command line.
     pub fn note_source(&mut self, found: &ArgMatches) {
+        self.run.note_source(found);
+        let has_own_default = |id: &str| default_of(id).is_some() && (id != "lease" || self.run.bucket.to.is_none());
         for arg in RunArgs::augment_args(clap::Command::new("run")).get_arguments() {
             let id = arg.get_id().as_str();
-            let is_set = found.value_source(id) == Some(ValueSource::CommandLine) || default_of(id).is_some();
+            let is_set = found.value_source(id) == Some(ValueSource::CommandLine) || has_own_default(id);
             let Some(long) = arg.get_long().filter(|_| is_set && !REWRITTEN.contains(&id)) else { continue };
             if arg.get_action().takes_values() {
                 self.flags.extend(found.get_raw(id).into_iter().flatten().map(|value| flag(long, value)));

@@ -1,5 +1,6 @@
 //! The files that `cairn service add` writes.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Write};
@@ -34,17 +35,25 @@ pub(crate) const OTHER_SERVICE: &str =
 const LAST_SAVE_MAX: Duration = Duration::from_secs(300);
 
 /// A file and its content.
-#[derive(Debug, Serialize)]
+#[derive(Serialize)]
 pub(crate) struct Generated {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
     /// Whether the text follows the user's own in that file.
     #[serde(rename = "appended")]
     pub(crate) is_appended: bool,
+    /// The content of a file that only root may read. `text` then leaves out its values.
+    #[serde(skip)]
+    pub(crate) secret: Option<String>,
 }
 
 pub(crate) fn unit_path(unit: &str) -> PathBuf {
     Path::new(UNITS).join(unit)
+}
+
+/// Returns the file with a service's key and credentials. Every user can read the variables in a unit itself.
+pub(crate) fn secrets_path(name: &Name) -> PathBuf {
+    format!("/etc/cairn/secrets/{}.env", name.as_str().replace('/', "+")).into()
 }
 
 pub(crate) fn is_generated(path: &Path) -> bool {
@@ -53,7 +62,7 @@ pub(crate) fn is_generated(path: &Path) -> bool {
 
 impl Generated {
     fn new(path: PathBuf, text: String) -> Self {
-        Self { path, text, is_appended: false }
+        Self { path, text, is_appended: false, secret: None }
     }
 
     /// Returns a file that lets its manager start the application only while the slice's gate is open.
@@ -72,8 +81,21 @@ impl Generated {
         Self::new(unit_path(&slice.unit()), text)
     }
 
+    pub(crate) fn secrets(name: &Name, variables: &BTreeMap<String, String>) -> Self {
+        let text = |show: fn(&str) -> String| {
+            let lines = variables.iter().map(|(key, value)| format!("{key}=\"{}\"\n", show(value)));
+            format!("{MARKER} for {name}.\n{}", String::from_iter(lines))
+        };
+        let secret = text(|value| value.replace('\\', "\\\\").replace('"', "\\\""));
+        Self { secret: Some(secret), ..Self::new(secrets_path(name), text(|_| "…".into())) }
+    }
+
+    fn content(&self) -> &[u8] {
+        self.secret.as_ref().unwrap_or(&self.text).as_bytes()
+    }
+
     pub(crate) fn is_current(&self) -> bool {
-        fs::read(&self.path).is_ok_and(|bytes| bytes == self.text.as_bytes())
+        fs::read(&self.path).is_ok_and(|bytes| bytes == self.content())
     }
 
     /// Refuses to replace a file of the user, or the gate of another application.
@@ -102,10 +124,15 @@ impl Generated {
             return Ok(sync_folder_of(&self.path).map_err(Fault::from)?);
         }
         fs::create_dir_all(folder_of(&self.path)).map_err(failed())?;
+        if self.secret.is_some() {
+            // Another user could open the draft before its mode is set.
+            fs::set_permissions(folder_of(&self.path), fs::Permissions::from_mode(0o700)).map_err(failed())?;
+        }
         let draft = AtomicFile::create(&self.path).map_err(Fault::from)?;
         let mut file = draft.file().map_err(Fault::from)?;
-        file.set_permissions(fs::Permissions::from_mode(0o644)).map_err(failed())?;
-        file.write_all(self.text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed())?;
+        file.set_permissions(fs::Permissions::from_mode(if self.secret.is_some() { 0o600 } else { 0o644 }))
+            .map_err(failed())?;
+        file.write_all(self.content()).and_then(|()| file.sync_all()).map_err(failed())?;
         Ok(draft.publish(true)?)
     }
 
@@ -135,6 +162,7 @@ pub(crate) struct AgentUnit<'a> {
     pub(crate) folder: &'a str,
     /// Assignments such as `KEY=VALUE`.
     pub(crate) variables: &'a [String],
+    pub(crate) has_secrets: bool,
     pub(crate) grace: Duration,
     pub(crate) slice: Option<&'a Slice>,
     pub(crate) gate_file: Option<&'a Path>,
@@ -154,6 +182,7 @@ impl AgentUnit<'_> {
         }
         workload.extend(self.slice.map(|slice| format!("{SLICE_KEY}{}\n", slice.unit())));
         workload.extend(self.gate_file.map(|path| format!("{GATE_FILE_KEY}{}\n", quote(path))));
+        let secrets = self.has_secrets.then(|| format!("\nEnvironmentFile={}", secrets_path(self.name).display()));
         let text = format!(
             include_str!("files/agent.service"),
             marker = MARKER,
@@ -162,6 +191,7 @@ impl AgentUnit<'_> {
             workload = workload,
             folder = self.folder.replace('%', "%%"),
             variables = self.variables.iter().map(quote).collect::<Vec<_>>().join(" "),
+            secrets = secrets.unwrap_or_default(),
             start = start.join(" \\\n    "),
             program = program,
             cleanup = arguments(cleanup),

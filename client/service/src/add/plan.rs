@@ -12,6 +12,7 @@ use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
 
+use super::bucket;
 use crate::args::{AddArgs, VOLUMES_STATE, flag};
 use crate::files::{AgentUnit, Generated};
 use crate::unit::Unit;
@@ -48,14 +49,26 @@ impl Plan {
             plan.files.extend(workload.gate_files().await?);
             plan.workload = Some(workload);
         }
+        if plan.run.bucket.to.is_some() {
+            plan.files.push(Generated::secrets(name, &bucket::variables()));
+        }
         plan.files.push(plan.agent_unit(globals, flags)?);
         plan.files.iter().try_for_each(Generated::check_replaceable)?;
         Ok(plan)
     }
 
     fn agent_unit(&self, globals: &Globals, typed: Vec<OsString>) -> Result<Generated, Report> {
-        let RunArgs { name, state, program, grace, .. } = &self.run;
-        let mut flags = [vec![flag("state", state), "--standby".into()], typed].concat();
+        let RunArgs { name, state, program, grace, bucket, standby, .. } = &self.run;
+        let mut flags = vec![flag("state", state)];
+        flags.extend((*standby || bucket.to.is_none()).then(|| "--standby".into()));
+        flags.extend(
+            bucket
+                .to
+                .iter()
+                .map(|url| flag("to", url))
+                .chain(bucket.node_dir.iter().map(|dir| flag("node-dir", dir))),
+        );
+        flags.extend(typed);
         flags.extend(self.workload.as_ref().and_then(|workload| match &workload.kind {
             Kind::Unit(unit) => Some(flag("unit", &unit.0)),
             Kind::Container(_) => Some("--container".into()),
@@ -90,9 +103,10 @@ impl Plan {
             command: &command,
             folder: &self.folder()?,
             variables: &variables,
+            has_secrets: bucket.to.is_some(),
             grace: *grace,
             slice: slice.as_ref(),
-            gate_file: self.files.get(1).map(|file| file.path.as_path()),
+            gate_file: self.workload.as_ref().and(self.files.get(1)).map(|file| file.path.as_path()),
         };
         Ok(unit.file())
     }
@@ -136,7 +150,7 @@ fn complete(run: &mut RunArgs, has_default_state: bool) -> Result<(), Report> {
     if run.state.is_dir() {
         run.state.push("");
     }
-    if let Some(dir) = &mut program.compose {
+    for dir in [&mut program.compose, &mut run.bucket.node_dir].into_iter().flatten() {
         *dir = absolute(&dir).map_err(unusable(dir))?.components().collect();
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::apps::{App, AppState, WarningKind};
+use cairn_client_protocol::api::apps::{App, AppState};
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
@@ -22,14 +22,20 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 /// Number of lines of a failed agent's log that are repeated.
 const LOG_LINES: &str = "12";
 
+/// An agent that runs its application, or stands by.
+pub(super) struct Ready {
+    pub(super) node: NodeName,
+    /// `None` for a standby with `--to`, which knows nothing of the other machine.
+    pub(super) app: Option<App>,
+}
+
 pub(super) async fn until_ready(
     name: &Name,
     unit: &Unit,
-    node: &NodeName,
-    client: &Client,
+    check: impl AsyncFn() -> Result<Option<Ready>, Report>,
     limit: Option<Duration>,
     output: &Output,
-) -> Result<App, Report> {
+) -> Result<Ready, Report> {
     let limit = limit.unwrap_or(WAIT_MAX);
     let hint = format!("see `journalctl -u '{}'`; the agent keeps trying until `cairn service rm {name}`", unit.0);
     let begun = Instant::now();
@@ -43,13 +49,8 @@ pub(super) async fn until_ready(
             let message = format!("{name} has failed to start");
             return Err(Report { hint: Some(hint), ..Report::internal(message) });
         }
-        let app = client.apps(name.as_str()).await?.apps.into_iter().find(|app| app.name == *name);
-        match app.filter(|app| state == "running" && is_ready(app, node)) {
-            Some(mut app) if unready_at.elapsed() >= SETTLED_AFTER => {
-                // The first save of an empty state is not due yet.
-                app.warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
-                return Ok(app);
-            }
+        match check().await?.filter(|_| state == "running") {
+            Some(ready) if unready_at.elapsed() >= SETTLED_AFTER => return Ok(ready),
             Some(_) => {}
             None if begun.elapsed() >= limit => {
                 return Err(Error::unavailable(format!("{name} is not ready after {limit:?}: {status}"))
@@ -60,6 +61,15 @@ pub(super) async fn until_ready(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+pub(super) async fn readiness_in_cluster(
+    client: &Client,
+    name: &Name,
+    node: &NodeName,
+) -> Result<Option<Ready>, Report> {
+    let app = client.apps(name.as_str()).await?.apps.into_iter().find(|app| app.name == *name && is_ready(app, node));
+    Ok(app.is_some().then(|| Ready { node: node.clone(), app }))
 }
 
 fn is_ready(app: &App, node: &NodeName) -> bool {

@@ -81,7 +81,7 @@ impl Sources {
             text: format!(
                 "\n{MARKER}. This list replaces any above. Delete it only together with {LISTED_OVERRIDE}.\n{LIST}='{list}'\n"
             ),
-            is_appended: true,
+            is_appended: true, secret: None,
         })
     }
 }

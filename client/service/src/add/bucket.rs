@@ -1,0 +1,62 @@
+//! The steps of `cairn service add` that differ with `--to`.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::time::Duration;
+
+use cairn_client_host::args::RunArgs;
+use cairn_client_host::bucket::{Store, connect};
+use cairn_client_protocol::api::history::ShowHistory;
+use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
+use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
+use serde::Deserialize;
+use tokio::process::Command;
+
+use super::wait::Ready;
+
+/// The beginnings of the variables that configure a store.
+const PREFIXES: [&str; 4] = ["AWS_", "AZURE_", "GOOGLE_", GLOBAL_KEY_VARIABLE];
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the variables of this process that the unit needs.
+pub(super) fn variables() -> BTreeMap<String, String> {
+    let key_file = Store::key_file().map(|file| (GLOBAL_KEY_VARIABLE.into(), file.into()));
+    let all =
+        std::env::vars_os().chain(key_file).filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+    all.filter(|(key, _)| PREFIXES.iter().any(|prefix| key.starts_with(prefix))).collect()
+}
+
+/// Returns whether the store has a version. That also checks the URL, the credentials and the key.
+pub(super) async fn has_version(store: &Store, name: &Name) -> Result<bool, Report> {
+    #[derive(Deserialize)]
+    struct Failed {
+        error: Error,
+    }
+    let mut list = Command::from(store.command(&["--output=json", "history", "list"])?);
+    let listed = list
+        .args(["--", name.as_str()])
+        .stdin(Stdio::null())
+        .output()
+        .await
+        .map_err(Report::io("cannot start cairnd"))?;
+    match serde_json::from_slice(&listed.stderr) {
+        _ if listed.status.success() => Ok(true),
+        Ok(Failed { error }) if error.code == Code::NotFound => Ok(false),
+        Ok(Failed { error }) => Err(error.into()),
+        Err(_) => Err(Report::internal(String::from_utf8_lossy(&listed.stderr))),
+    }
+}
+
+/// Returns a result once the application runs and its versions are uploaded, or the agent stands by.
+pub(super) async fn readiness(run: &RunArgs) -> Option<Ready> {
+    let client = connect(&run.bucket.node_dir_of(&run.state), STATUS_TIMEOUT)?;
+    let node = client.hello().await.ok()?.node;
+    let app = client.apps(run.name.as_str()).await.ok()?.apps.into_iter().find(|app| app.name == run.name);
+    let Some(app) = app.filter(|app| app.is_healthy()) else {
+        return run.standby.then_some(Ready { node, app: None });
+    };
+    let status = client.send(&ShowHistory { name: run.name.clone() }).await.ok()?;
+    (status.failure.is_none() && status.lag <= STATUS_TIMEOUT).then_some(Ready { node, app: Some(app) })
+}
