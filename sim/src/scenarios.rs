@@ -19,6 +19,7 @@ mod founding;
 mod full;
 mod global;
 mod half_checkpoint;
+mod histories;
 mod keys;
 mod large_entries;
 mod late_save;
@@ -103,6 +104,7 @@ pub static ALL: &[Play] = &[
     },
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
+    play!(histories, histories::spec()),
     play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),
     play!(reply_shares, Spec { executors: 1, ..Spec::default() }),
     play!(busy_holder, Spec { executors: 2, step: Duration::from_millis(5), ..Spec::default() }),

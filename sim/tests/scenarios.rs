@@ -78,6 +78,11 @@ fn upload_outlasts_newer_versions_and_is_followed_by_a_rest() {
 }
 
 #[test]
+fn history_follows_its_owner_through_faults_and_yields_to_another_cluster() {
+    play("histories");
+}
+
+#[test]
 fn uploads_continue_between_scans_and_the_sweep_is_concurrent() {
     play("many_objects");
 }

@@ -2,6 +2,7 @@
 
 mod application;
 mod commit_log;
+mod history;
 mod keys;
 mod parse;
 mod print;

@@ -60,7 +60,7 @@ impl<'a> Words<'a> {
         ids::number(letter, self.get(key))
     }
 
-    fn number(&mut self, key: &str, default: &'a str) -> u64 {
+    pub(super) fn number(&mut self, key: &str, default: &'a str) -> u64 {
         self.or(key, default).parse().unwrap_or_else(|_| panic!("{key}= is not a number"))
     }
 
@@ -161,6 +161,8 @@ pub(super) fn command(
             Command::Reach { node: ids::node(node), incarnation, reach }
         }
         "log" => super::commit_log::command(words, now, printer),
+        "import" => super::history::import(words, now, printer),
+        "cursor" => super::history::move_cursor(words),
         "report" => super::application::command(words, now),
         "uploading" => Command::Uploading {
             segment: ids::segment(words.id("segment", 'S')),
@@ -369,7 +371,7 @@ pub(super) fn version(text: &str) -> Version {
 
 impl Printer {
     /// Returns the digest of these bytes, and registers their name with the printer.
-    fn know(&mut self, bytes: &str) -> Digest {
+    pub(super) fn know(&mut self, bytes: &str) -> Digest {
         let digest = Digest::of(bytes.as_bytes());
         self.bytes.push((digest, bytes.into()));
         digest
