@@ -148,6 +148,9 @@ part s3 'global storage on two S3 servers' \
     'node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
     'global::s3 global::seaweed::'
 
+part bucket 'real programs continue from SeaweedFS, Azurite and a directory' \
+    "node/history node/src/history node/src/service/history node/src/env client/host $external/programs" 'programs::bucket::'
+
 part http 'the status page in a browser, Prometheus, and a load balancer' \
     "node/src/service node/src/support client/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \
     'external::page:: external::primary:: external::prometheus::'

@@ -18,6 +18,16 @@ need_test_programs() {
     python3 -c 'import ensurepip' 2> /dev/null || need python3-venv python3-venv
 }
 
+# An emulator of Azure Blob Storage.
+want_azurite() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/cairn/azurite
+    want npm nodejs
+    command -v npm > /dev/null || return 0
+    [ -x "$prefix/node_modules/.bin/azurite-blob" ] ||
+        npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$prefix" azurite@3
+    export PATH=$PATH:$prefix/node_modules/.bin
+}
+
 need_all_programs() {
     need_test_programs
     need systemd-analyze systemd
@@ -32,6 +42,7 @@ need_all_programs() {
     need rsync rsync
     # A second S3 server.
     want weed seaweedfs
+    want_azurite
     # A load balancer, a browser for the status page, and the alert rules.
     need haproxy haproxy
     need chromium chromium

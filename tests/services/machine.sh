@@ -117,6 +117,23 @@ arguments_arrive_unchanged_and_a_removal_keeps_the_data() {
     ip address | exits 1 grep 10.78.0.60
 }
 
+service_with_a_bucket_continues_on_an_empty_disk() {
+    local command=(cairn service add solo --state /srv/solo/data/ --to /srv/bucket --user redis --
+        redis-server --port 6390 --dir /srv/solo/data --appendonly yes)
+    mkdir /srv/bucket
+    exits 2 "${command[@]}"
+    CAIRN_GLOBAL_KEY=$(cairn global key)
+    export CAIRN_GLOBAL_KEY
+    "${command[@]}" | grep 'is saved to /srv/bucket'
+    redis-cli -p 6390 set answer 42
+    runuser -u redis -- sh -c 'cat /etc/cairn/secrets/solo.env; systemctl show cairn-run@solo; true' | exits 1 grep cairn-global:
+    cairn service rm solo
+    rm -r /srv/solo
+    "${command[@]}"
+    [ "$(redis-cli -p 6390 get answer)" = 42 ]
+    cairn service rm solo
+}
+
 failed_start_and_unsaved_volume_are_reported() {
     local run=(docker run --user 0 --stop-signal KILL -v /srv/leaky:/state localhost/redis busybox sh -c)
     exits 1 cairn service add leaky --state /srv/leaky/ --restarts 0 -- "${run[@]}" 'echo no licence; exit 3' |& grep ': no licence'

@@ -4,6 +4,7 @@
 //! - [`cluster`]: a cluster of `cairnd` processes on free loopback ports, in a temporary directory;
 //! - [`prepared`]: clusters with per-node settings; [`ports`]: ports that no other test uses;
 //! - [`store`]: global storage in a directory, or on an S3 server with fault injection;
+//! - [`bucket`]: a store and a key for the commands with `--to` and `--from`;
 //! - [`mounts`]: small and read-only file systems, and files with a bad sector;
 //! - [`confined`]: runs a command in namespaces of its own, or under `strace`;
 //! - [`account`]: runs a command as an ordinary user;
@@ -27,6 +28,7 @@ pub mod account;
 pub mod agent;
 pub mod bins;
 pub mod browser;
+pub mod bucket;
 pub mod chance;
 pub mod cluster;
 pub mod confined;

@@ -2,9 +2,10 @@
 //!
 //! - [`Tiered`]: starts a cluster with global storage;
 //! - [`S3`]: the `s3d` server, in a temporary directory;
-//! - [`Seaweed`]: a SeaweedFS server, if it is installed;
+//! - [`Seaweed`]: a SeaweedFS server, if it is installed; [`Azurite`]: likewise, an emulator of Azure;
 //! - this module: helpers that query global storage through `show`, `global status` and `/metrics`.
 
+mod azurite;
 mod s3;
 mod seaweed;
 
@@ -19,6 +20,7 @@ use crate::cluster::Cluster;
 use crate::wait::{WAIT_TIMEOUT, until};
 use crate::{prepared, site};
 
+pub use azurite::Azurite;
 pub use s3::{BUCKET, S3};
 pub use seaweed::Seaweed;
 

@@ -1,5 +1,6 @@
 //! Global storage, in a directory and on S3 servers.
 
+mod bucket;
 mod damage;
 mod directory;
 mod no_links;

@@ -1,12 +1,13 @@
 //! Unmodified programs under `cairn run` survive the loss of their machine and a move, while a client writes.
 //!
 //! Each file in `programs/` describes one program: its command line, how a client adds the records 1, 2, 3…, and how
-//! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`, and
-//! `upgrade` changes the release under one of them.
+//! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`,
+//! `bucket` with `--to`, and `upgrade` changes the release under one of them.
 //!
 //! `CAIRN_TEST_CUTS=200 cargo test-all --test extended programs::cuts_` recovers 200 cuts of each database
 //! instead of 3.
 
+mod bucket;
 mod etcd;
 mod losses;
 mod machine;
@@ -145,7 +146,7 @@ impl<'a> Setup<'a> {
         first.agent.kill();
         let acknowledged = first.writer.end();
 
-        let (next, records) = self.take_over(standby, machine);
+        let (next, records) = Owner::take_over(self.program, standby, machine);
         // The last record may have been stored without an acknowledgement.
         assert!((saved..=acknowledged + 1).contains(&records), "{records} of {saved} to {acknowledged} records");
         self.until_saved(&next);
@@ -159,7 +160,7 @@ impl<'a> Setup<'a> {
         assert_eq!(moved.code, 0, "{moved:?}");
         let acknowledged = owner.writer.end();
 
-        let (_next, records) = self.take_over(standby, machine);
+        let (_next, records) = Owner::take_over(self.program, standby, machine);
         assert!((acknowledged..=acknowledged + 1).contains(&records), "{records} of {acknowledged} records");
 
         // The former owner replaces its state when it receives a version of the new one.
@@ -194,7 +195,7 @@ impl<'a> Setup<'a> {
     fn start(&self) -> Owner {
         let machine = Machine::new(&self.cluster, "n1", self.account);
         self.program.prepare(&machine);
-        let (owner, records) = self.take_over(self.agent("n1", &machine), machine);
+        let (owner, records) = Owner::take_over(self.program, self.agent("n1", &machine), machine);
         assert_eq!(records, 0);
         owner
     }
@@ -213,17 +214,6 @@ impl<'a> Setup<'a> {
         run.args(["--standby", "--every", "500ms", "--lease", "8s"]).args(self.flags);
         run.arg("--").arg(program.get_program()).args(program.get_args());
         Agent::start(run)
-    }
-
-    /// Waits until the agent has started the program, and starts to write. Also returns the records that it found.
-    fn take_over(&self, mut agent: Agent, machine: Machine) -> (Owner, u64) {
-        agent.until("started");
-        let records = until("the program replies", || {
-            assert_eq!(agent.count("ended"), 0);
-            self.program.check(&machine)
-        });
-        let writer = Writer::start(self.program.connect(&machine), records, DELAY);
-        (Owner { writer, agent, machine }, records)
     }
 
     /// Waits for new records, and then for a version that was begun afterwards. Returns the number of records that
@@ -247,6 +237,17 @@ impl<'a> Setup<'a> {
 }
 
 impl Owner {
+    /// Waits until the agent has started the program, and starts to write. Also returns the records that it found.
+    fn take_over(program: &dyn Program, mut agent: Agent, machine: Machine) -> (Self, u64) {
+        agent.until("started");
+        let records = until("the program replies", || {
+            assert_eq!(agent.count("ended"), 0);
+            program.check(&machine)
+        });
+        let writer = Writer::start(program.connect(&machine), records, DELAY);
+        (Self { writer, agent, machine }, records)
+    }
+
     /// Waits for [`RECORDS`] more acknowledgements, and returns the total.
     fn until_more_records(&self) -> u64 {
         let wanted = self.writer.acknowledged() + RECORDS;

@@ -26,7 +26,7 @@ fn synced_database_keeps_every_row_through_an_upgrade_and_a_takeover_by_its_old_
     let [first, second] = ["n1", "n2"].map(machine);
 
     SQLITE.prepare(&first);
-    let (old, _) = setup.take_over(agent(&setup.cluster, &old_cairn, "n1", &first), first);
+    let (old, _) = Owner::take_over(setup.program, agent(&setup.cluster, &old_cairn, "n1", &first), first);
     upgrade(&mut setup.cluster, &old);
 
     let cluster = &setup.cluster;
@@ -34,7 +34,7 @@ fn synced_database_keeps_every_row_through_an_upgrade_and_a_takeover_by_its_old_
     standby.until("standing_by");
     cluster.cairn("n2", ["move", NAME, "--to", "n2", "--timeout", "90s"]).expect(0);
     let acknowledged = old.writer.end();
-    let (mut new, records) = setup.take_over(standby, second);
+    let (mut new, records) = Owner::take_over(setup.program, standby, second);
     assert!((acknowledged..=acknowledged + 1).contains(&records), "{records} of {acknowledged} records");
 
     until("the new agent has a commit log", || {

@@ -1,0 +1,58 @@
+//! A cluster continues the history of one machine, and keeps out of those that are not its own.
+
+use cairn_tests::agent::{Agent, words};
+use cairn_tests::bucket::Bucket;
+use cairn_tests::store::{Tiered, until_healthy, until_unhealthy, url_of};
+use cairn_tests::{Cluster, files};
+
+use super::{PROGRAM, load, resume, save, start, stop, upload, write};
+
+fn cluster_on(bucket: &Bucket, layout: &str) -> Cluster {
+    let key = bucket.key_file();
+    let settings = [("global.layout", layout), ("global.key", key.to_str().unwrap()), ("global.every", "100ms")];
+    Tiered { storage: 0, settings: &settings, ..Tiered::at(&url_of(&bucket.folder("store"))) }.start()
+}
+
+#[test]
+fn machine_grows_into_a_cluster_without_a_new_upload() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    let objects = || files::names(&bucket.folder("store/names/app"));
+    let before = objects();
+    let cluster = cluster_on(&bucket, "history");
+    let state = bucket.folder("a").join("state");
+    let mut agent = Agent::start(cluster.command("n2", words("app", &state, &["--every", "never"], PROGRAM)));
+    assert_eq!(agent.until_output("found "), "one");
+    until_healthy(&cluster, "n1");
+    assert!(objects().iter().all(|name| before.contains(name) || !name.starts_with('0')));
+    upload(&bucket, "a", &mut agent, "two");
+    stop(agent).expect(0);
+
+    start(&bucket, "b", "").end().expect(4);
+    drop(cluster);
+    resume(&bucket, "b", "--take-over", "two");
+}
+
+#[test]
+fn unrelated_state_of_the_same_name_raises_an_alarm_until_the_history_is_adopted() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    let cluster = cluster_on(&bucket, "both");
+    write(&bucket, "a", "unrelated");
+    let state = bucket.folder("a").join("state");
+    let save_in_cluster = || cluster.cairn("n1", ["save", "app", state.to_str().unwrap(), "--ack", "global"]);
+    save_in_cluster().expect(4);
+    until_unhealthy(&cluster, "n2", "belongs to another state");
+    assert_eq!(load(&bucket, ""), "one");
+
+    cluster.cairn("n2", ["global", "adopt", "app"]).expect(4);
+    cluster.cairn("n2", ["global", "adopt", "app", "--force"]).expect(0);
+    assert_eq!(cluster.cairn("n3", ["load", "app", "--out", "-"]).expect(0).text(), "one");
+    until_healthy(&cluster, "n2");
+
+    // A removed name stays readable until it is used again.
+    cluster.cairn("n3", ["rm", "app", "--yes"]).expect(0);
+    assert_eq!(load(&bucket, ""), "one");
+    save_in_cluster().expect(0);
+    assert_eq!(load(&bucket, ""), "unrelated");
+}

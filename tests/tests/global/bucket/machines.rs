@@ -1,0 +1,157 @@
+//! Machines that die, return and overlap never mix their states.
+
+use std::fs;
+use std::process::Command;
+
+use cairn_tests::agent::{Agent, until_gone};
+use cairn_tests::bucket::Bucket;
+use cairn_tests::wait::until;
+use cairn_tests::{Run, files};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{load, resume, save, start, stop, upload, write};
+
+/// Returns the embedded node, which is the agent's first child.
+fn node_of(agent: &Agent) -> Pid {
+    agent.guard()
+}
+
+fn crash(mut agent: Agent) {
+    let node = node_of(&agent);
+    agent.kill();
+    until_gone(node);
+}
+
+fn rename(bucket: &Bucket, from: &str, to: &str) {
+    fs::rename(bucket.dir().join(from), bucket.dir().join(to)).unwrap();
+}
+
+fn until_says(agent: &Agent, words: &str) {
+    until(words, || agent.all().into_iter().find(|line| line.to_string().contains(words)));
+}
+
+#[test]
+fn returning_machine_moves_its_files_aside_and_continues_the_newer_state() {
+    let bucket = Bucket::in_directory();
+    let mut first = resume(&bucket, "a", "", "");
+    upload(&bucket, "a", &mut first, "one");
+    write(&bucket, "a", "never saved");
+    crash(first);
+
+    let second = resume(&bucket, "b", "--must-exist", "one");
+    start(&bucket, "c", "").end().expect(4);
+    write(&bucket, "b", "two");
+    stop(second).expect(0);
+
+    stop(resume(&bucket, "a", "", "two")).expect(0);
+    assert_eq!(fs::read_to_string(bucket.folder("a").join("state.replaced")).unwrap(), "never saved");
+}
+
+#[test]
+fn unsaved_files_continue_after_a_crash_and_without_the_directory_of_the_node() {
+    let bucket = Bucket::in_directory();
+    let mut agent = resume(&bucket, "a", "", "");
+    upload(&bucket, "a", &mut agent, "one");
+    write(&bucket, "a", "two");
+    crash(agent);
+    let agent = resume(&bucket, "a", "", "two");
+    write(&bucket, "a", "three");
+    crash(agent);
+    fs::remove_dir_all(bucket.folder("a/.state.cairn-node")).unwrap();
+    stop(resume(&bucket, "a", "", "three")).expect(0);
+
+    // Neither does an emptied state replace the saved one.
+    fs::remove_file(bucket.folder("a").join("state")).unwrap();
+    resume(&bucket, "a", "", "three");
+}
+
+#[test]
+fn restored_snapshot_of_the_disk_does_not_replace_later_versions() {
+    let bucket = Bucket::in_directory();
+    let mut agent = resume(&bucket, "a", "", "");
+    upload(&bucket, "a", &mut agent, "one");
+    write(&bucket, "a", "old");
+    crash(agent);
+    for copy in ["snapshot", "backup"] {
+        Run::of(Command::new("cp").args(["-a", "a", copy]).current_dir(bucket.dir())).expect(0);
+    }
+    let agent = resume(&bucket, "a", "", "old");
+    write(&bucket, "a", "new");
+    stop(agent).expect(0);
+    stop(resume(&bucket, "snapshot", "", "new")).expect(0);
+    fs::remove_dir_all(bucket.folder("backup/.state.cairn-node")).unwrap();
+    resume(&bucket, "backup", "", "new");
+}
+
+#[test]
+fn killed_node_is_restarted_and_uploads_the_last_version() {
+    let bucket = Bucket::in_directory();
+    let mut run = bucket.command("run app --state state --to URL -- sh -c");
+    run.arg("echo up; until [ -e done ]; do sleep 0.1; done; printf last > state");
+    let agent = Agent::start(run);
+    agent.until_output("up");
+    kill_process(node_of(&agent), Signal::KILL).unwrap();
+    bucket.folder("done");
+    agent.end().expect(0);
+    assert_eq!(load(&bucket, ""), "last");
+}
+
+#[test]
+fn program_outlasts_an_outage_of_the_store_but_its_stop_fails() {
+    let bucket = Bucket::in_directory();
+    let mut agent = resume(&bucket, "a", "--timeout 5s", "");
+    upload(&bucket, "a", &mut agent, "one");
+    // An unmounted file system leaves an empty directory.
+    rename(&bucket, "store", "away");
+    bucket.folder("store");
+    write(&bucket, "a", "two");
+    until_says(&agent, "only on this machine");
+    stop(agent).expect(5);
+
+    let agent = resume(&bucket, "a", "--timeout 5s", "two");
+    until_says(&agent, "only on this machine");
+    rename(&bucket, "away", "store");
+    until_says(&agent, "the uploads have resumed");
+    stop(agent).expect(0);
+    assert_eq!(load(&bucket, ""), "two");
+
+    // After a release, another machine may have run the program.
+    rename(&bucket, "store", "away");
+    bucket.folder("store");
+    assert_eq!(start(&bucket, "a", "--timeout 3s").end().expect(5).text(), "");
+}
+
+#[test]
+fn standby_takes_over_from_a_stalled_machine_which_then_stands_by() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    let mut first = resume(&bucket, "a", "--standby", "one");
+    let mut second = start(&bucket, "b", "--standby");
+    second.until("standing_by");
+    let node = node_of(&first);
+    write(&bucket, "a", "stale");
+    kill_process(node, Signal::STOP).unwrap();
+
+    assert_eq!(second.until_output("found "), "one");
+    assert_eq!(first.count("ended"), 1, "the first program must have ended before the second starts");
+    upload(&bucket, "b", &mut second, "two");
+    kill_process(node, Signal::CONT).unwrap();
+    first.until("standing_by");
+    stop(second).expect(0);
+    first.until_output("found two");
+    assert_eq!(first.output(), ["found one", "found two"]);
+}
+
+#[test]
+fn stop_replaces_a_deleted_base() {
+    let bucket = Bucket::in_directory();
+    let text = "row ".repeat(1000);
+    let mut agent = resume(&bucket, "a", "", "");
+    upload(&bucket, "a", &mut agent, &text);
+    let objects = bucket.folder("store/names/app");
+    fs::remove_file(objects.join(&files::names(&objects)[0])).unwrap();
+    let text = text + "last";
+    write(&bucket, "a", &text);
+    stop(agent).expect(0);
+    assert_eq!(load(&bucket, ""), text);
+}
