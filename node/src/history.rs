@@ -36,7 +36,7 @@ use crate::global::history::HistoryHost;
 use crate::global::{GlobalError, GlobalStorage, is_there};
 use crate::storage::Storage;
 use crate::support::turns::Turns;
-pub(crate) use download::download;
+pub(crate) use download::{Wanted, download};
 pub use errors::explain;
 pub use setup::{HistoryRole, HistorySetup};
 pub(crate) use uploader::Uploader;

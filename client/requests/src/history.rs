@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::call::Call;
-use cairn_client_protocol::api::history::{ReadHistory, ReleaseHistory, TakeHistory, TakeOptions, Taken, Taking};
+use cairn_client_protocol::api::history::{
+    ReadHistory, ReleaseHistory, TakeHistory, TakeOptions, Taken, Taking, Which,
+};
 use cairn_client_protocol::api::{Code, Error, Progress};
 use cairn_store::name::Name;
-use cairn_store::segment::Version;
-use cairn_store::time::WallTime;
 use tokio::time::{Instant, sleep_until};
 
 use crate::connection::Client;
@@ -58,14 +58,8 @@ impl Client {
     }
 
     /// Sends [`ReadHistory`], and waits for the download.
-    pub async fn read_history(
-        &self,
-        name: &Name,
-        (version, at): (Option<Version>, Option<WallTime>),
-        observer: Option<Observer>,
-    ) -> Result<(), Error> {
-        let request =
-            ReadHistory { request: self.new_request(), name: name.clone(), version, at, wait: self.timeout() };
+    pub async fn read_history(&self, name: &Name, which: Which, observer: Option<Observer>) -> Result<(), Error> {
+        let request = ReadHistory { request: self.new_request(), name: name.clone(), which, wait: self.timeout() };
         self.until_done(&request, observer.as_ref()).await
     }
 

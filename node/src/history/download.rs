@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client_protocol::api::history::Which;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_node_history::{Choice, Error as Failed, Restore};
 use cairn_store::archive::manifest::Manifest;
 use cairn_store::digest::{BlockTable, TableBuilder};
 use cairn_store::disk::{Allocation, Toc};
-use cairn_store::id::{CopyId, SegmentId};
+use cairn_store::id::{CopyId, RequestId, SegmentId};
 use cairn_store::meta::Command;
 use cairn_store::name::Name;
-use cairn_store::segment::{Epoch, Registration, Segment, VersionRecord};
+use cairn_store::segment::{Epoch, Registration, Segment, Version, VersionRecord};
 use cairn_store::time::LogTime;
 
 use super::{Histories, HistoryRole, explain};
@@ -23,17 +24,40 @@ const BLOCK_ATTEMPTS: u32 = 6;
 const BLOCK_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(10));
 const FREE_SPACE: &str = "free some space, or choose another disk with --node-dir";
 
-/// Makes a durable copy, and returns the command that registers it in a generation after `epoch`.
+/// The version to download, and its place in the new segment.
+pub(crate) struct Wanted {
+    pub(crate) which: Which,
+    /// The segment starts in a generation after this epoch.
+    pub(crate) after: Epoch,
+    /// The number under which the bytes become a new version, for a rollback.
+    pub(crate) renumbered: Option<Version>,
+}
+
+/// Makes a durable copy. Returns the command that registers it, and the version's number in the history.
 pub(crate) async fn download(
     node: &Histories,
     name: &Name,
-    choice: Choice,
-    epoch: Epoch,
+    wanted: Wanted,
     meter: &Meter,
-) -> Result<Command, Error> {
+) -> Result<(Command, Version), Error> {
+    let choice = match wanted.which {
+        Which::Newest => Choice::Newest,
+        Which::Number(version) => Choice::Number(version),
+        Which::At(time) => Choice::At(time),
+    };
     let restore = Restore::open(&node.history(name), choice).await.map_err(|error| explain(name, error))?;
-    let Manifest { version, digest, attributes, .. } = restore.manifest().clone();
-    let segment = Box::new(segment_of(node, name, restore.manifest(), epoch));
+    let mut manifest = restore.manifest().clone();
+    let original = manifest.version;
+    if let Some(version) = wanted.renumbered {
+        manifest = Manifest {
+            version,
+            request: RequestId(node.env.uuid()),
+            created_ms: node.env.clock.wall().0,
+            ..manifest
+        };
+    }
+    let segment = Box::new(segment_of(node, name, &manifest, wanted.after));
+    let Manifest { version, digest, attributes, .. } = manifest;
     let copy = node.env.copy_id();
     let written = write(node, name, restore, copy, meter).await;
     if written.is_err() {
@@ -52,7 +76,7 @@ pub(crate) async fn download(
         until: node.cluster.commit_window(),
     };
     let receipt = node.storage.publish(toc).await.map_err(|error| node.storage.storage_failed(&error, FREE_SPACE))?;
-    Ok(Command::Import { segment, attributes, receipt })
+    Ok((Command::Import { segment, attributes, receipt }, original))
 }
 
 fn segment_of(node: &Histories, name: &Name, manifest: &Manifest, epoch: Epoch) -> Segment {

@@ -24,7 +24,9 @@ pub fn explain(name: &Name, error: Failed) -> Error {
         Failed::Unreadable { flaw: Flaw::Newer(_), .. } => (Code::Invalid, "install a newer release".into()),
         Failed::Broken { intact: Some(version), .. } => (
             Code::Corrupt,
-            format!("get an earlier version with `cairn load {name} --from URL --version {version} --out PATH`"),
+            format!(
+                "load version {version}, or continue from it: `cairn rollback {name} --to URL --version {version}`"
+            ),
         ),
         Failed::Unreadable { .. } | Failed::Broken { .. } => {
             (Code::Corrupt, "see `cairn global verify URL`, and bring the damaged objects back".into())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_client_protocol::api::history::{HistoryStatus, ReadHistory, ReleaseHistory, TakeHistory, Taking};
 use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
 use cairn_client_protocol::backoff::Backoff;
-use cairn_node_history::{Admission, Choice};
+use cairn_node_history::Admission;
 use cairn_store::archive::history::CursorState;
 use cairn_store::name::Name;
 use cairn_store::plan::archive::lag::unarchived_for;
@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use super::Service;
 use super::errors::{answer, no_such_name};
 use crate::env::Env;
-use crate::history::{Histories, HistoryRole, download};
+use crate::history::{Histories, HistoryRole, Wanted, download};
 use crate::support::jobs::Meter;
 use take::Take;
 
@@ -48,14 +48,14 @@ impl Service {
 
     pub(super) async fn read_history(&self, request: ReadHistory) -> Result<Progress<()>, Error> {
         let asked = format!("{request:?}");
-        let ReadHistory { request: id, name, version, at, wait } = request;
-        let choice = version.map(Choice::Number).or(at.map(Choice::At)).unwrap_or(Choice::Newest);
+        let ReadHistory { request: id, name, which, wait } = request;
         let histories = self.histories(|role| role == HistoryRole::Reader)?;
         let Self { core, caller } = self.clone();
         let begin = |meter: Arc<Meter>| async move {
             let import = async || {
                 histories.read_state().await?;
-                let command = download(&histories, &name, choice, Epoch::default(), &meter).await?;
+                let wanted = Wanted { which, after: Epoch::default(), renumbered: None };
+                let (command, _) = download(&histories, &name, wanted, &meter).await?;
                 let reply = core.cluster.propose_and_see(command.by(caller.who()), histories.deadline()).await?;
                 answer(&core, &name, reply).map(drop)
             };

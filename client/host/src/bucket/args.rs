@@ -14,7 +14,7 @@ use cairn_client_terminal::values::path;
 use cairn_store::segment::Kind;
 
 /// The flags of `cairn run` and `cairn save` for a bucket.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct ToArgs {
     /// Save to a bucket or a directory, without a cluster: s3://BUCKET/PREFIX, gs://…, az://… or a path with a slash.
     /// CAIRN_GLOBAL_KEY names the key file that encrypts the data.

@@ -38,6 +38,20 @@ pub struct TakeOptions {
     pub standby: bool,
     /// The segment that may continue while the store is unreachable, unless it has released or lost the history.
     pub offline: Option<SegmentId>,
+    /// Import the bytes of this version, under the number after the newest.
+    pub roll_back_to: Option<Which>,
+}
+
+/// A version of a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Which {
+    /// The newest.
+    Newest,
+    /// The version with this number.
+    Number(Version),
+    /// The last version that was saved by this time.
+    At(WallTime),
 }
 
 /// The reply to [`TakeHistory`].
@@ -70,6 +84,8 @@ pub struct Taken {
     pub stored: Option<(SegmentId, Version)>,
     /// Whether another cluster had the head.
     pub was_foreign: bool,
+    /// The version that was downloaded, if any.
+    pub imported: Option<Version>,
 }
 
 /// Imports one version into a temporary node that only reads global storage.
@@ -79,10 +95,8 @@ pub struct ReadHistory {
     pub request: RequestId,
     /// The name.
     pub name: Name,
-    /// The version. `None` leaves the choice to `at`.
-    pub version: Option<Version>,
-    /// The time by which the version was saved. `None` means the newest.
-    pub at: Option<WallTime>,
+    /// The version.
+    pub which: Which,
     /// Time for which the node retries.
     pub wait: Duration,
 }

@@ -197,7 +197,10 @@ async fn run_command(
         Command::Pin(args) => pin::pin(&client, args, output).await,
         Command::Unpin(args) => pin::unpin(&client, args, output).await,
         Command::Retain(args) => orders::retain(&client, args, output).await,
-        Command::Rollback(args) => orders::rollback(&client, args, output).await,
+        Command::Rollback(args) => match args.store() {
+            Some(store) => Box::pin(bucket::rollback(&globals, &store, args, output)).await,
+            None => orders::rollback(&client, args, output).await,
+        },
         Command::Move(args) => orders::move_to(&client, args, output).await,
         Command::Place(args) => orders::place(&client, args, output).await,
         Command::Maintenance(args) => orders::maintenance(&client, args, output).await,

@@ -226,8 +226,11 @@ impl Handle for ShowSituation {
 
 impl Handle for TakeHistory {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
-        let right: &[Right] =
-            if self.options.force || self.options.replace { &[Right::Operate] } else { &[Right::Claim] };
+        let right: &[Right] = if self.options.force || self.options.replace || self.options.roll_back_to.is_some() {
+            &[Right::Operate]
+        } else {
+            &[Right::Claim]
+        };
         let asked = service.change_of("take history", right, &self.name, &mut self.request).polled();
         service.guard(asked, service.take_history(self)).await
     }

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking};
+use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking, Which};
 use cairn_client_protocol::api::{Code, Error};
-use cairn_node_history::{Admission, Choice, Tip};
+use cairn_node_history::{Admission, Tip};
 use cairn_store::archive::history::CursorState;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::lease::LEASE_MAX;
 use cairn_store::meta::{Command, Rejection, Request, Scope, State};
 use cairn_store::segment::{Segment, Version};
 
-use crate::history::{Histories, download};
+use crate::history::{Histories, Wanted, download};
 use crate::service::Service;
-use crate::service::errors::{answer, no_such_name};
+use crate::service::errors::answer;
 use crate::service::step::until;
 use crate::support::jobs::Meter;
 
@@ -56,30 +56,33 @@ impl Take<'_> {
         if let Some(leased) = self.check_holder(tip, tip.admission(state, segment)).await? {
             return Ok(leased);
         }
-        if !tip.is_continued_by(state, segment) {
-            self.import(tip, state, segment).await?;
+        let mut imported = None;
+        if !tip.is_continued_by(state, segment) || (options.roll_back_to.is_some() && !is_empty) {
+            imported = Some(self.import(tip, state, segment).await?);
         } else if is_empty && segment.is_none_or(|segment| segment.head == Version::NONE) {
-            let kind = options.create.ok_or_else(|| {
-                let message = format!("{} has no version of {name}", self.histories.setup.objects.address());
-                Error::new(Code::NotFound, message).hint("check the URL and the name")
-            })?;
-            if segment.is_none() {
-                let segment = SegmentId(core.env.uuid());
-                self.propose(Command::Register {
-                    request: self.step(),
-                    name: name.clone(),
-                    segment,
-                    owner: core.me(),
-                    kind,
-                })
-                .await?;
-            }
+            self.begin_empty(segment).await?;
         }
         let state = core.now().state;
-        let segment = state.by_name(name).filter(|it| tip.is_continued_by(&state, Some(it)));
-        let segment = segment.ok_or_else(|| Error { retryable: true, ..no_such_name(name) })?;
+        let segment =
+            state.by_name(name).filter(|it| options.roll_back_to.is_some() || tip.is_continued_by(&state, Some(it)));
+        let segment = segment.ok_or_else(|| Error::unavailable(format!("{name} has changed during its import")))?;
         self.histories.uploader(segment).take(tip, &state).await?;
-        Ok(self.taken(segment, tip.newest(), was_foreign))
+        Ok(Taking::Done(Some(Taken { stored: tip.newest(), was_foreign, imported, ..self.taken(segment) })))
+    }
+
+    async fn begin_empty(&self, registered: Option<&Segment>) -> Result<(), Error> {
+        let TakeHistory { name, options, .. } = self.request;
+        let kind = options.create.ok_or_else(|| {
+            let message = format!("{} has no version of {name}", self.histories.setup.objects.address());
+            Error::new(Code::NotFound, message).hint("check the URL and the name")
+        })?;
+        if registered.is_some() {
+            return Ok(());
+        }
+        let core = &self.service.core;
+        let segment = SegmentId(core.env.uuid());
+        self.propose(Command::Register { request: self.step(), name: name.clone(), segment, owner: core.me(), kind })
+            .await
     }
 
     /// Returns the reply for a caller that has to wait.
@@ -103,7 +106,7 @@ impl Take<'_> {
         }
     }
 
-    async fn import(&self, tip: &Tip, state: &State, outdated: Option<&Segment>) -> Result<(), Error> {
+    async fn import(&self, tip: &Tip, state: &State, outdated: Option<&Segment>) -> Result<Version, Error> {
         let TakeHistory { name, options, .. } = self.request;
         if outdated.is_some() && !options.replace {
             return Err(Error::new(
@@ -113,7 +116,12 @@ impl Take<'_> {
             .hint("load the versions that you need, and then replace them with --force"));
         }
         self.service.core.storage.check_restored().await?;
-        let import = download(&self.histories, name, Choice::Newest, tip.epoch(), &self.meter).await?;
+        let wanted = Wanted {
+            which: options.roll_back_to.unwrap_or(Which::Newest),
+            after: tip.epoch(),
+            renumbered: options.roll_back_to.map(|_| tip.version.next()),
+        };
+        let (import, version) = download(&self.histories, name, wanted, &self.meter).await?;
         if let Some(&Segment { id: segment, epoch, .. }) = outdated {
             // The caller is an embedded node's only agent, so the lease is that of a dead one.
             if state.lease(segment).is_some() && self.histories.setup.lease().is_some() {
@@ -121,7 +129,7 @@ impl Take<'_> {
             }
             self.propose(Command::Unregister { request: self.step(), segment, scope: Scope::Segment }).await?;
         }
-        self.propose(import).await
+        self.propose(import).await.map(|()| version)
     }
 
     /// Returns the reply for a segment that may continue although the store has never replied.
@@ -129,19 +137,12 @@ impl Take<'_> {
         let state = self.service.core.now().state;
         let segment = state.by_name(&self.request.name).filter(|it| Some(it.id) == self.request.options.offline)?;
         let is_writing = state.cursors.get(&segment.id)?.state == CursorState::Writing;
-        (is_writing && !self.has_read_tip.load(Ordering::Relaxed)).then(|| self.taken(segment, None, false))
+        (is_writing && !self.has_read_tip.load(Ordering::Relaxed)).then(|| Taking::Done(Some(self.taken(segment))))
     }
 
-    fn taken(&self, segment: &Segment, stored: Option<(SegmentId, Version)>, was_foreign: bool) -> Taking {
-        let Segment { id: segment, epoch, head, .. } = *segment;
-        Taking::Done(Some(Taken {
-            segment,
-            epoch,
-            head,
-            cluster: self.service.core.cluster.id(),
-            stored,
-            was_foreign,
-        }))
+    fn taken(&self, &Segment { id: segment, epoch, head, .. }: &Segment) -> Taken {
+        let cluster = self.service.core.cluster.id();
+        Taken { segment, epoch, head, cluster, stored: None, was_foreign: false, imported: None }
     }
 
     /// Returns a new id. Each attempt plans from the state, so it needs no earlier reply.

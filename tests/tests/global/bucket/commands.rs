@@ -39,6 +39,9 @@ fn second_save_uploads_a_patch_and_its_damage_never_starts_the_program() {
     assert_eq!(bucket.cairn("global verify URL").expect(6).json()["histories"][0]["lost"][0], 2);
     let refused = start(&bucket, "a", "").end().expect(6);
     assert!(refused.stdout.is_empty() && refused.stderr.contains("--version 1"), "{refused:?}");
+    bucket.cairn("rollback app --to URL --version 1").expect(0);
+    bucket.cairn("run app --state again --to URL -- true").expect(0);
+    assert_eq!(files::digest(&bucket.dir().join("again")), first);
 }
 
 #[test]
@@ -47,11 +50,12 @@ fn rotated_key_writes_a_new_base_and_retention_frees_the_old_key() {
     let keys =
         || bucket.cairn("global verify URL").expect(0).json()["histories"][0]["keys"].as_array().unwrap().len();
     save(&bucket, "one", "");
-    bucket.cairn("global key --rotate key").expect(0);
     save(&bucket, "two", "");
+    bucket.cairn("global key --rotate key").expect(0);
+    save(&bucket, "three", "");
     assert_eq!(keys(), 2);
     assert_eq!(load(&bucket, "--version 1"), "one");
-    save(&bucket, "three", "--retain-within 0s --retain-daily 0");
+    save(&bucket, "four", "--retain-within 0s --retain-daily 0");
     assert_eq!((keys(), bucket.versions("app").len()), (1, 1));
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use cairn_tests::agent::{Agent, until_gone};
+use cairn_tests::agent::{Agent, is_gone, process, until_gone};
 use cairn_tests::bucket::Bucket;
 use cairn_tests::wait::until;
 use cairn_tests::{Run, files};
@@ -58,11 +58,13 @@ fn unsaved_files_continue_after_a_crash_and_without_the_directory_of_the_node() 
     write(&bucket, "a", "three");
     crash(agent);
     fs::remove_dir_all(bucket.folder("a/.state.cairn-node")).unwrap();
-    stop(resume(&bucket, "a", "", "three")).expect(0);
+    let agent = resume(&bucket, "a", "", "three");
+    write(&bucket, "a", "four");
+    stop(agent).expect(0);
 
     // Neither does an emptied state replace the saved one.
     fs::remove_file(bucket.folder("a").join("state")).unwrap();
-    resume(&bucket, "a", "", "three");
+    resume(&bucket, "a", "", "four");
 }
 
 #[test]
@@ -129,11 +131,12 @@ fn standby_takes_over_from_a_stalled_machine_which_then_stands_by() {
     let mut second = start(&bucket, "b", "--standby");
     second.until("standing_by");
     let node = node_of(&first);
+    let program = process(first.until("started")["message"].as_str().unwrap());
     write(&bucket, "a", "stale");
     kill_process(node, Signal::STOP).unwrap();
 
     assert_eq!(second.until_output("found "), "one");
-    assert_eq!(first.count("ended"), 1, "the first program must have ended before the second starts");
+    assert!(is_gone(program), "the first program must have ended before the second starts");
     upload(&bucket, "b", &mut second, "two");
     kill_process(node, Signal::CONT).unwrap();
     first.until("standing_by");
@@ -154,4 +157,18 @@ fn stop_replaces_a_deleted_base() {
     write(&bucket, "a", &text);
     stop(agent).expect(0);
     assert_eq!(load(&bucket, ""), text);
+}
+
+#[test]
+fn rollback_waits_for_the_agent_and_replaces_the_files_of_its_crash() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "good", "");
+    let mut agent = resume(&bucket, "a", "", "good");
+    upload(&bucket, "a", &mut agent, "mistake");
+    let roll_back = || bucket.cairn("rollback app --to URL --version 1");
+    roll_back().expect(4);
+    crash(agent);
+    assert_eq!(roll_back().expect(0).json()["version"], 3);
+    resume(&bucket, "a", "", "good");
+    assert_eq!(load(&bucket, "--version 2"), "mistake");
 }

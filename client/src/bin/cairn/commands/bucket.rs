@@ -8,7 +8,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_client_files::folder_of;
-use cairn_client_host::bucket::{EmbeddedNode, LEASE_DEFAULT, Store};
+use cairn_client_host::bucket::{EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
+use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::history::{TakeOptions, Taken, Which};
+use cairn_client_requests::connection::Client;
+use cairn_client_requests::orders::Executed;
 use cairn_client_terminal::destination;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::output::Output;
@@ -16,14 +20,16 @@ use cairn_client_terminal::programs::find_cairnd;
 use cairn_client_terminal::progress::ProgressLine;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::save_args::AckArg;
+use cairn_client_views::RolledBack;
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 use clap::ValueEnum;
 
 use crate::commands::global::args::VerifyArgs;
+use crate::commands::orders::args::RollbackArgs;
 use crate::commands::save::args::SaveArgs;
 use crate::commands::save::node::NodeCache;
-use crate::commands::segments::args::{HistoryArgs, LoadArgs};
+use crate::commands::segments::args::{HistoryArgs, LoadArgs, WhichArgs};
 use crate::commands::{save, segments};
 
 pub(crate) async fn save(
@@ -37,7 +43,7 @@ pub(crate) async fn save(
     let client = node.client(globals.timeout());
     let name = args.name.clone();
     let options = args.bucket.take_options(if args.file.is_dir() { Kind::Tree } else { Kind::File });
-    client.take_history(&name, options, ProgressLine::default().observer(), |left| note_wait(output, left)).await?;
+    take(&client, &name, options, output).await?;
     args.copies.replicas = 0;
     args.copies.ack = AckArg::Global;
     args.copies.is_typed = true;
@@ -52,8 +58,18 @@ pub(crate) async fn save(
     saved
 }
 
-pub(crate) fn note_wait(output: &Output, left: Duration) {
-    output.note(format_args!("waiting {} s for the lease of another machine to end", left.as_secs() + 1));
+pub(crate) async fn take(
+    client: &Client,
+    name: &Name,
+    options: TakeOptions,
+    output: &Output,
+) -> Result<Taken, Report> {
+    let on_wait = |left: Duration| {
+        output.note(format_args!("waiting {} s for another writer's lease to end", left.as_secs() + 1))
+    };
+    let taken =
+        client.take_history(name, options, ProgressLine::default().observer(), on_wait).await.map_err(with_hint)?;
+    taken.ok_or_else(|| Report::internal("the node has not taken the history"))
 }
 
 pub(crate) async fn load(
@@ -73,11 +89,34 @@ pub(crate) async fn load(
     };
     let node = EmbeddedNode::reading(store, &parent).await?;
     let client = node.client(globals.timeout());
-    let choice = (args.which.version.take(), args.which.at.take());
+    let choice = take_choice(&mut args.which);
     for name in &args.names.names {
         client.read_history(name, choice, ProgressLine::default().observer()).await?;
     }
     segments::load::run(&client, args, output).await
+}
+
+pub(crate) async fn rollback(
+    globals: &Globals,
+    store: &Store,
+    mut args: RollbackArgs,
+    output: &Output,
+) -> Result<u8, Report> {
+    let node = EmbeddedNode::writing(store, &ToArgs::default(), None, LEASE_DEFAULT, false).await?;
+    let client = node.client(globals.timeout());
+    let options =
+        TakeOptions { roll_back_to: Some(take_choice(&mut args.which)), replace: true, ..TakeOptions::default() };
+    for name in &args.names.names {
+        let Taken { epoch, head, imported, .. } = take(&client, name, options, output).await?;
+        client.release_history(name, false, ProgressLine::default().observer()).await.map_err(Error::unknown)?;
+        let executed = Executed { epoch, head: Some(head), by_agent: false };
+        output.print(&RolledBack::new(name, imported.unwrap_or_default(), executed))?;
+    }
+    Ok(0)
+}
+
+fn take_choice(which: &mut WhichArgs) -> Which {
+    which.version.take().map(Which::Number).or(which.at.take().map(Which::At)).unwrap_or(Which::Newest)
 }
 
 pub(crate) fn history(globals: &Globals, store: &Store, args: &HistoryArgs) -> Result<u8, Report> {

@@ -9,12 +9,11 @@ use cairn_client_protocol::api::history::{TakeOptions, Taken};
 use cairn_client_protocol::wire::BackupOf;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::output::Output;
-use cairn_client_terminal::progress::ProgressLine;
 use cairn_client_terminal::report::Report;
 use cairn_client_views as views;
 use cairn_store::name::Name;
 
-use crate::commands::bucket::note_wait;
+use crate::commands::bucket::take;
 use crate::commands::global::args::{AdoptArgs, StoredArgs};
 use crate::commands::recovery::meta;
 
@@ -59,10 +58,7 @@ pub(crate) async fn adopt(client: &Client, args: AdoptArgs, output: &Output) -> 
 
 async fn adopt_history(client: &Client, name: &Name, force: bool, output: &Output) -> Result<u8, Report> {
     let options = TakeOptions { force, replace: force, ..TakeOptions::default() };
-    let taken = client
-        .take_history(name, options, ProgressLine::default().observer(), |left| note_wait(output, left))
-        .await?;
-    let Taken { head, epoch, .. } = taken.ok_or_else(|| Report::internal("the node has not taken the history"))?;
+    let Taken { head, epoch, .. } = take(client, name, options, output).await?;
     output.print(&views::Adopted { name, head, epoch })?;
     Ok(0)
 }

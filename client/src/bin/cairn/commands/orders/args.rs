@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_client_host::bucket::{Store, store_url};
 use cairn_client_protocol::input::duration;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -82,6 +83,18 @@ pub(crate) struct RollbackArgs {
     pub(crate) names: NamesArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
+    /// Roll back the history in this bucket or directory, without a cluster. Stop its agent first.
+    #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with_all = ["prefix", "labels"])]
+    to: Option<String>,
+    /// With --to: the data has no encryption key.
+    #[arg(long, requires = "to")]
+    unencrypted: bool,
+}
+
+impl RollbackArgs {
+    pub(crate) fn store(&self) -> Option<Store> {
+        Some(Store { url: self.to.clone()?, unencrypted: self.unencrypted })
+    }
 }
 
 fn multiple(text: &str) -> Result<u64, &'static str> {
