@@ -4,8 +4,10 @@ mod key;
 mod store;
 
 use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
+use cairn_node::env::ObjectError;
 use cairn_node::history::explain;
 use cairn_node_history::{Error, History, Verified};
+use cairn_store::archive::key::MARK;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
 
@@ -27,7 +29,11 @@ pub(crate) fn run(command: HistoryCommand, format: Format) -> Result<u8, Failure
 
 async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -> Result<u8, Failure> {
     let (host, secrets) = store.open()?;
-    let versions = History::new(host, secrets, name).versions().await.map_err(|error| explain(name, error))?;
+    let versions = match History::new(host.clone(), secrets, name).versions().await {
+        // A directory cannot be listed before its first use.
+        Err(Error::Store(_)) if matches!(host.objects.size(MARK).await, Err(ObjectError::Missing)) => Vec::new(),
+        listed => listed.map_err(|error| explain(name, error))?,
+    };
     if versions.is_empty() {
         return Err(lacks(store, &format!("version of {name}")));
     }
