@@ -96,7 +96,7 @@ impl GuardedChild {
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
         if let Some(slice) = &program.slice {
-            guard.env("CAIRN_CGROUP", slice.cgroup().path).env("CAIRN_GATE", slice.gate());
+            guard.env("CAIRN_CGROUP", slice.cgroup().path).env("CAIRN_GATE", slice.gate_file());
         }
         let link = GuardLink::start(guard, Processes(program.slice.clone()), terms, pauser).await?;
         Ok(Self {

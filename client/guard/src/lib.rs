@@ -12,13 +12,15 @@
 //! - [`process`]: the guard itself; [`args`]: its arguments; [`messages`]: the protocol between the two;
 //! - [`descendants`]: finds and kills the command's descendants; [`lock`]: allows one agent and one guard for each name;
 //! - [`ward`]: executes the command; [`address`]: an IP address that follows it;
-//! - [`slice`](mod@slice): the gate and the fence of containers and units; [`cgroup`]: the part that Kubernetes volumes share.
+//! - [`enclosure`]: fences containers, units and pods, with a [`gate`] and a [`cgroup`]; [`slice`](mod@slice): that of the first two.
 
 pub mod address;
 pub mod args;
 pub mod cgroup;
 pub mod child;
 pub mod descendants;
+pub mod enclosure;
+pub mod gate;
 pub mod link;
 pub mod lock;
 pub mod messages;

@@ -40,10 +40,11 @@ use super::descendants::{self, Reaped};
 use super::messages::{AgentChannel, AgentMessage, PauseEnd, PauseReport};
 use crate::address::Addresses;
 use crate::args::GuardArgs;
+use crate::enclosure::Enclosure;
 use crate::lock::Lock;
 use crate::print_error;
 use crate::slice::Slice;
-use pause::Pause;
+pub use pause::Pause;
 use suspension::{Purpose, Suspension};
 
 /// Longest wait for a previous guard to kill the processes of a killed agent.
@@ -193,14 +194,14 @@ struct Guard {
     agent: Option<Pid>,
     mount: Option<PathBuf>,
     kill_at: Moment,
-    pause: Option<Pause>,
+    pause: Option<Pause<Slice>>,
     /// Whether to refuse the next pause. Its cut may have been begun before the command was asked to stop.
     skips_pause: bool,
     slice: Option<Slice>,
     addresses: Addresses,
     /// Whether a late renewal freezes the command. It does not once the command was asked to stop.
     may_freeze: bool,
-    freeze: Option<Suspension>,
+    freeze: Option<Suspension<Slice>>,
 }
 
 impl Guard {
@@ -213,7 +214,7 @@ impl Guard {
         if stop.left().is_zero() {
             return Ok(None);
         }
-        self.slice.iter().try_for_each(Slice::open)?;
+        self.slice.iter().try_for_each(|slice| slice.open(self.kill_at))?;
         let own = getpid().as_raw_nonzero().get().to_string();
         let mut command = Command::new(OWN_PROGRAM);
         command.arg0("cairn").args(["ward", "--parent", &own]);
@@ -306,7 +307,7 @@ impl Guard {
                 // The agent must watch the deadline again before the command runs.
                 agent.send(GuardMessage::Thawed).await;
             }
-            self.slice.iter().try_for_each(Slice::open)?;
+            self.slice.iter().try_for_each(|slice| slice.open(kill))?;
             freeze.resume();
         }
         self.addresses.set_deadline(self.freeze.is_none().then_some(kill));
@@ -319,7 +320,8 @@ impl Guard {
             self.pass(agent, self.stop_signal).await;
         } else if self.freeze.is_none() {
             self.resume(agent, PauseEnd::Interrupted).await;
-            self.slice.iter().for_each(Slice::close_gate);
+            // A process that still starts is frozen too.
+            let _ = self.slice.as_ref().map(|slice| slice.gate().close());
             // The kernel would still accept connections.
             self.addresses.set_deadline(None);
             self.freeze = Some(Suspension::new(Purpose::Outage, self.slice.clone()));
@@ -443,7 +445,7 @@ async fn until_started(slice: Option<&Slice>) {
 }
 
 /// Waits until the command is frozen. The next call waits until it no longer is. Cancel-safe.
-async fn keep_frozen(freeze: Option<&mut Suspension>) -> Result<(), String> {
+async fn keep_frozen(freeze: Option<&mut Suspension<Slice>>) -> Result<(), String> {
     let Some(freeze) = freeze else { return pending().await };
     if !freeze.is_complete {
         return freeze.complete().await;

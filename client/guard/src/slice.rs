@@ -1,21 +1,20 @@
-//! The gate and the cgroup of an application whose processes an engine or systemd starts.
-//!
-//! The *gate* is a file in `/run` that exists only while the application may run here. A unit asserts that it exists, and a
-//! container mounts it. Neither can therefore start on a standby, whether at a boot, by a restart policy or by hand. Once
-//! started, they run in the slice's cgroup, where the guard freezes and kills them without their manager's help.
+//! The [`Enclosure`] of an application whose processes an engine or systemd starts: a gate in `/run`, and a slice.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client_protocol::lease::Moment;
 use cairn_store::name::Name;
 use rustix::process::Pid;
 use tokio::time::{Instant, sleep};
 
 use crate::cgroup::{self, Cgroup};
+use crate::enclosure::Enclosure;
+use crate::gate::Gate;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 const GATES: &str = "/run/cairn-gates";
@@ -77,23 +76,23 @@ impl Slice {
     }
 
     /// Returns the path of its gate.
-    pub fn gate(&self) -> PathBuf {
+    pub fn gate_file(&self) -> PathBuf {
         Path::new(GATES).join(&self.id)
     }
 
     /// Returns the file that names a volume outside the state, once a container of this run has written to it.
     pub fn unsaved_volume_file(&self) -> PathBuf {
-        self.gate().with_extension("unsaved")
+        self.gate_file().with_extension("unsaved")
     }
 
     /// Returns the file that exists once the manager has completed the start of this run.
     pub fn started_file(&self) -> PathBuf {
-        self.gate().with_extension("started")
+        self.gate_file().with_extension("started")
     }
 
     /// Returns the file that its agent locks. It is not beside the state, because a fence must wait for no disk.
     pub fn lock_file(&self) -> PathBuf {
-        self.gate().with_extension("lock")
+        self.gate_file().with_extension("lock")
     }
 
     /// Returns its cgroup, which may not exist yet.
@@ -126,35 +125,25 @@ impl Slice {
     }
 
     /// Lets the application start.
-    pub(crate) fn open(&self) -> io::Result<()> {
+    pub(crate) fn open(&self, deadline: Moment) -> io::Result<()> {
         self.create()?;
         self.cgroup().lift_fence();
-        fs::write(self.gate(), "")
-    }
-
-    pub(crate) fn close_gate(&self) {
-        // The gate may be closed already.
-        let _ = fs::remove_file(self.gate());
-    }
-
-    /// Closes the gate, and kills the processes. Returns whether there were any.
-    pub(crate) fn fence(&self) -> bool {
-        self.close_gate();
-        let _ = [self.started_file(), self.unsaved_volume_file()].map(fs::remove_file);
-        let had_processes = self.cgroup().fence();
-        self.separate_freezer().is_some_and(|freezer| freezer.fence()) || had_processes
+        self.gate().open(deadline).map(drop)
     }
 
     /// Fences the application, and waits until its processes have exited.
     pub async fn until_fenced(&self) {
+        // The cgroup's limits hold even if the gate cannot be closed.
+        let _ = self.fence();
         let mut quiet_at = Instant::now() + QUIET;
         loop {
-            if self.fence() {
+            if self.kill().unwrap_or(true) {
                 quiet_at = Instant::now() + QUIET;
             } else if quiet_at <= Instant::now() || cgroup::children(&self.cgroup().path).is_empty() {
                 // systemd removes only its own cgroup.
                 let _ = self.separate_freezer().map(|freezer| fs::remove_dir(freezer.path));
-                return;
+                // The supervisor may have recorded its start while it was killed.
+                return drop(self.end_run());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -164,26 +153,41 @@ impl Slice {
     pub fn processes(&self) -> Vec<Pid> {
         self.cgroup().processes()
     }
+}
 
-    /// Returns the cgroups that freeze the application.
-    ///
+impl Enclosure for Slice {
+    const IS_SHARED: bool = false;
+
+    fn gate(&self) -> Gate {
+        Gate(self.gate_file())
+    }
+
+    fn cgroups(&self) -> io::Result<BTreeSet<Cgroup>> {
+        Ok(self.separate_freezer().into_iter().chain([self.cgroup()]).collect())
+    }
+
+    fn end_run(&self) -> io::Result<()> {
+        // Either file may be missing.
+        let _ = [self.started_file(), self.unsaved_volume_file()].map(fs::remove_file);
+        Ok(())
+    }
+
     /// A unit's own cgroup must not be frozen: at a stop or a reload, systemd 252 thaws it, and systemd 257 hangs.
-    pub(crate) fn freezers(&self) -> Vec<Cgroup> {
+    fn freezers(&self) -> io::Result<BTreeSet<Cgroup>> {
         let slice = self.cgroup();
         if self.tenant != Tenant::Unit {
-            return vec![slice];
+            return Ok([slice].into());
         }
         if let Some(freezer) = self.separate_freezer() {
-            return vec![freezer];
+            return Ok([freezer].into());
         }
         let inner = cgroup::children(&slice.path).into_iter().flat_map(|unit| cgroup::children(&unit));
         // systemd starts the stop and reload commands of a unit with `Delegate=` in `.control`.
         let inner = inner.filter(|dir| !dir.ends_with(".control"));
-        inner.filter_map(|dir| Some(slice.join(dir.strip_prefix(&slice.path).ok()?))).collect()
+        Ok(inner.filter_map(|dir| Some(slice.join(dir.strip_prefix(&slice.path).ok()?))).collect())
     }
 
-    /// Moves processes into the [freezers](Self::freezers). Returns whether all were there already.
-    pub(crate) fn gather(&self) -> io::Result<bool> {
+    fn gather(&self) -> io::Result<bool> {
         let mut is_complete = true;
         let mut enter = |freezer: &Path, pid: Pid| {
             is_complete = false;

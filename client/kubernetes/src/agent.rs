@@ -12,11 +12,10 @@
 //! - `directory`: the files that the three processes share; `spec`: the volume's name and parameters;
 //! - `plugin`: the agent's connection to the node plugin; `run`: the pods as its workload;
 //! - `guard`: enforces the lease, and outlives the container; `head_start`: lets the last owner save first;
-//! - `pods`: finds and fences the pods, with `cgroup` and `target`; `freeze`: pauses them.
+//! - `pods`: the enclosure that the guard pauses and fences, with `cgroup` and `target`.
 
 mod cgroup;
 pub(crate) mod directory;
-mod freeze;
 mod guard;
 mod head_start;
 pub(crate) mod plugin;
@@ -100,7 +99,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     let pods = Pods::of(dir.clone()).map_err(Report::io("cannot find the cgroups of pods"))?;
     if spec.parameters.has_mount {
         // The mount of any remaining pod has died with the previous agent.
-        pods.fence().map_err(Report::io("cannot stop the volume's pods"))?;
+        pods.fence_and_wait().map_err(Report::io("cannot stop the volume's pods"))?;
     }
     let state = StatePath::open(&dir.data())?;
     let has_run = state.kind().is_some() && state.read_mark().is_some_and(|mark| mark.held != Held::Copy);

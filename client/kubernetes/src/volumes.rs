@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client_guard::gate::InCharge;
 use cairn_store::name::Name;
 use nix::mount::MsFlags;
 use rustix::fs::{StatVfs, statvfs};
@@ -32,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::events::Event;
 use super::grpc::{Code, Status};
 use super::handle::Kubernetes;
-use crate::agent::directory::{InCharge, Pod, VolumeDir, unless_missing};
+use crate::agent::directory::{Pod, VolumeDir, unless_missing};
 use crate::agent::plugin::Reason;
 use crate::agent::pods::Pods;
 use crate::agent::spec::{POD_GRACE, Spec};
@@ -265,7 +266,7 @@ fn forget_unpublished(dir: &VolumeDir) -> io::Result<()> {
 /// Mounts the volume for a pod, in an order that no fence can miss.
 fn publish(dir: &VolumeDir, pod: &Pod, flags: MsFlags) -> io::Result<()> {
     let ended = || io::Error::other("its guard has just ended; wait for the next attempt");
-    let guard = dir.guard().ok_or_else(ended)?;
+    let opening = dir.gate().opening().ok_or_else(ended)?;
     match dir.pods()?.iter().find(|known| known.target == pod.target) {
         Some(known) if known.is_evicted => return Err(io::Error::other("this pod has lost it; delete the pod")),
         Some(_) if target::is_mounted(&pod.target)? => return Ok(()),
@@ -274,7 +275,7 @@ fn publish(dir: &VolumeDir, pod: &Pod, flags: MsFlags) -> io::Result<()> {
     Pods::of(dir.clone())?.check_cgroup(pod)?;
     dir.add_pod(pod)?;
     let bound = target::bind(&dir.data(), &pod.target, flags);
-    if dir.in_charge(&guard) != InCharge::Same {
+    if dir.gate().in_charge(&opening) != InCharge::Same {
         // A fence may have begun with this pod, or may have missed it.
         return target::block(&pod.target).and(dir.evict(pod)).and(Err(ended()));
     }

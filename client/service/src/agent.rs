@@ -40,7 +40,7 @@ async fn stop_second_copies(dir: &Path, slice: &Slice) -> Infallible {
     let mut project = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        if slice.gate().exists() {
+        if slice.gate_file().exists() {
             continue;
         }
         if project.is_none() {

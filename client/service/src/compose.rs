@@ -112,7 +112,7 @@ impl Config {
         };
         let gate = json!({
             "type": "bind",
-            "source": site.slice.gate(),
+            "source": site.slice.gate_file(),
             "target": GATE_TARGET,
             "read_only": true,
             // Compose 1 lacks this option, and never creates the source.

@@ -72,7 +72,7 @@ impl Container {
     }
 
     pub(crate) fn is_gated_by(&self, slice: &Slice) -> bool {
-        self.mounts.iter().any(|mount| mount.source == slice.gate())
+        self.mounts.iter().any(|mount| mount.source == slice.gate_file())
     }
 }
 

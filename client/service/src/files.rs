@@ -72,7 +72,7 @@ impl Generated {
     }
 
     pub(crate) fn drop_in(unit: &Unit, slice: &Slice) -> Self {
-        let body = format!(include_str!("files/gate.conf"), gate = slice.gate().display(), slice = slice.unit());
+        let body = format!(include_str!("files/gate.conf"), gate = slice.gate_file().display(), slice = slice.unit());
         Self::gate(unit_path(&format!("{}.d/cairn.conf", unit.0)), slice, &body)
     }
 

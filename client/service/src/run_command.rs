@@ -162,7 +162,7 @@ impl RunCommand {
             format!("--cgroup-parent={cgroup_parent}"),
             format!("--label={LABEL}={}", site.slice.id),
             // Unlike `--volume`, this never creates its source.
-            format!("--mount=type=bind,source={},target={GATE_TARGET},readonly", site.slice.gate().display()),
+            format!("--mount=type=bind,source={},target={GATE_TARGET},readonly", site.slice.gate_file().display()),
             self.image.clone(),
         ]);
         [words, self.arguments.clone()].concat()

@@ -1,10 +1,11 @@
-//! Keeps the command from running: its descendants with SIGSTOP, and its slice with the freezer.
+//! Keeps the command from running: its descendants with SIGSTOP, and its enclosure with the freezer.
 //!
 //! `su`, `sudo` and shells with job control react to a stopped child. A process is therefore stopped only once its
 //! parent has stopped, and resumed before its parent. A stopped process starts no children, so the list is complete as
 //! soon as a fresh look at all children finds no new one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fs::File;
 use std::io;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use tokio::time::sleep;
 use super::threads::{self, ThreadsState};
 use crate::cgroup::Cgroup;
 use crate::descendants::children;
-use crate::slice::Slice;
+use crate::enclosure::Enclosure;
 
 /// Interval at which processes are checked while they stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -33,12 +34,15 @@ pub(super) enum Purpose {
 }
 
 /// The command while it cannot run. Dropping this ends the suspension as its [`Purpose`] says.
-pub(super) struct Suspension {
+pub(super) struct Suspension<E: Enclosure> {
     purpose: Purpose,
     /// The signal that ends it.
     end: Signal,
-    slice: Option<Slice>,
-    frozen: BTreeSet<Cgroup>,
+    enclosure: Option<E>,
+    /// The cgroups to thaw. A shared one stays locked until then.
+    frozen: BTreeMap<Cgroup, Option<File>>,
+    /// The reason why a cgroup is not frozen yet.
+    delay: Option<&'static str>,
     /// The descendants that have been found, parents first.
     found: Vec<Pid>,
     /// Those that were sent SIGSTOP, parents first. A process that was stopped before stays stopped.
@@ -50,13 +54,14 @@ pub(super) struct Suspension {
     pub(super) is_complete: bool,
 }
 
-impl Suspension {
-    pub(super) fn new(purpose: Purpose, slice: Option<Slice>) -> Self {
+impl<E: Enclosure> Suspension<E> {
+    pub(super) fn new(purpose: Purpose, enclosure: Option<E>) -> Self {
         Self {
             purpose,
             end: if purpose == Purpose::Cut { Signal::CONT } else { Signal::KILL },
-            slice,
-            frozen: BTreeSet::new(),
+            enclosure,
+            frozen: BTreeMap::new(),
+            delay: None,
             found: Vec::new(),
             signalled: Vec::new(),
             pending: Vec::new(),
@@ -90,17 +95,23 @@ impl Suspension {
 
     /// Returns all processes of a complete suspension.
     pub(super) fn processes(&self) -> impl Iterator<Item = Pid> {
-        self.found.iter().copied().chain(self.slice.iter().flat_map(Slice::processes))
+        let cgroups = self.enclosure.iter().flat_map(|enclosure| enclosure.cgroups().unwrap_or_default());
+        // In version 1, a unit's processes are in two cgroups.
+        let enclosed: HashSet<Pid> = cgroups.flat_map(|it| it.processes()).collect();
+        self.found.iter().copied().chain(enclosed)
     }
 
-    /// Returns a descendant that has not stopped yet.
-    pub(super) fn straggler(&self) -> Option<Process> {
-        self.pending.first().map(|pid| Process::of(pid.as_raw_nonzero()))
+    /// Returns the reason why the suspension is incomplete.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        match self.pending.first().map(|pid| Process::of(pid.as_raw_nonzero())) {
+            Some(process) => Some(format!("{process} cannot be stopped within --pause-max")),
+            None => Some(format!("the cgroup cannot be frozen within the pause's limit: {}", self.delay?)),
+        }
     }
 
     /// Returns whether another process has thawed the cgroup or, in an outage, has resumed a descendant.
     pub(super) fn is_broken(&self) -> bool {
-        self.frozen.iter().any(Cgroup::is_thawed)
+        self.frozen.keys().any(Cgroup::is_thawed)
             || self.purpose == Purpose::Outage && self.found.iter().copied().any(threads::has_resumed)
     }
 
@@ -109,16 +120,35 @@ impl Suspension {
         self.end = Signal::CONT;
     }
 
-    /// Freezes the slice, with the processes that systemd has added since the last call. Returns whether it is frozen.
+    /// Freezes the enclosure, with the processes that were added since the last call. Returns whether it is frozen.
     pub(super) fn freeze(&mut self) -> Result<bool, String> {
         let failed = |error| format!("the cgroup cannot be frozen: {}", Cause(&error));
-        let Some(slice) = &self.slice else { return Ok(true) };
-        let mut is_frozen = slice.gather().map_err(failed)?;
-        self.frozen.extend(slice.freezers());
-        for cgroup in &self.frozen {
-            is_frozen &= cgroup.freeze().map_err(failed)? || self.purpose == Purpose::Outage;
+        let Some(enclosure) = &self.enclosure else { return Ok(true) };
+        self.delay = (!enclosure.gather().map_err(failed)?).then_some("its manager keeps starting processes");
+        for cgroup in enclosure.freezers().map_err(failed)? {
+            match self.freeze_one(&cgroup) {
+                Ok(Some(is_at_rest)) if is_at_rest || self.purpose == Purpose::Outage => {}
+                Ok(Some(_)) => self.delay = Some("one of its processes waits for a disk or a mount"),
+                Ok(None) => {
+                    self.delay = Some("the cut of another volume takes that long");
+                    break;
+                }
+                Err(_) if !cgroup.exists() => drop(self.frozen.remove(&cgroup)),
+                Err(error) => return Err(failed(error)),
+            }
         }
-        Ok(is_frozen)
+        Ok(self.delay.is_none())
+    }
+
+    /// Returns whether the processes are at rest, or `None` while another guard has frozen the cgroup.
+    fn freeze_one(&mut self, cgroup: &Cgroup) -> io::Result<Option<bool>> {
+        if !self.frozen.contains_key(cgroup) {
+            match E::IS_SHARED.then(|| cgroup.lock()).transpose()? {
+                Some(None) => return Ok(None),
+                lock => self.frozen.insert(cgroup.clone(), lock.flatten()),
+            };
+        }
+        cgroup.freeze().map(Some)
     }
 
     /// Sends SIGSTOP to the children of the stopped processes and of the guard. Returns how many were new.
@@ -167,12 +197,13 @@ impl Suspension {
     }
 }
 
-impl Drop for Suspension {
+impl<E: Enclosure> Drop for Suspension<E> {
     fn drop(&mut self) {
-        if let Some(slice) = self.slice.as_ref().filter(|_| self.end == Signal::KILL) {
-            slice.fence();
+        if let Some(enclosure) = self.enclosure.as_ref().filter(|_| self.end == Signal::KILL) {
+            // The guard repeats the fence before it exits.
+            let _ = enclosure.fence();
         }
-        self.frozen.iter().for_each(Cgroup::thaw);
+        self.frozen.keys().for_each(Cgroup::thaw);
         for pid in self.signalled.iter().rev() {
             // The process may have been killed.
             let _ = kill_process(*pid, self.end);

@@ -5,7 +5,7 @@
 //! data/                the state, with the agent's mark and any `data.replaced` beside it
 //! pods/KEY.published   a pod that uses the volume
 //! pods/KEY.evicted     a pod that must be deleted
-//! guard                exists while the volume may be published; the guard in charge has locked it
+//! guard                the gate: exists while the volume may be published
 //! guard.error          a guard's last error, until the plugin has reported it
 //! ```
 //!
@@ -15,15 +15,12 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use cairn_client_files::replaced;
-use cairn_client_guard::lock::Lock;
+use cairn_client_guard::gate::Gate;
 use cairn_client_host::state::read_mark_of;
-use cairn_client_protocol::lease::Moment;
 use cairn_store::name::Name;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
@@ -53,25 +50,6 @@ pub(crate) struct Pod {
     pub(crate) target: PathBuf,
     #[serde(skip)]
     pub(crate) is_evicted: bool,
-}
-
-/// The file `guard` of one run.
-#[derive(Clone, Debug)]
-pub(crate) struct GuardFile(Arc<File>);
-
-impl GuardFile {
-    /// Records when the pods must be fenced. As the file's modification time, it changes atomically and needs no space.
-    pub(super) fn set_deadline(&self, deadline: Moment) -> io::Result<()> {
-        self.0.set_modified(UNIX_EPOCH + deadline.since_boot())
-    }
-}
-
-/// The guard that is in charge of a volume, compared with a given one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum InCharge {
-    Same,
-    Other,
-    None,
 }
 
 #[derive(Clone, Debug)]
@@ -166,20 +144,8 @@ impl VolumeDir {
         self.0.join(PODS).join(hash(target.as_os_str().as_bytes())).with_extension(ending)
     }
 
-    /// Puts the calling guard in charge, in place of any other.
-    pub(super) fn take_charge(&self, deadline: Moment) -> io::Result<GuardFile> {
-        let (file, draft) = NamedTempFile::new_in(&self.0)?.into_parts();
-        file.lock()?;
-        let guard = GuardFile(file.into());
-        guard.set_deadline(deadline)?;
-        draft.persist(self.0.join(GUARD))?;
-        Ok(guard)
-    }
-
-    /// Returns the last deadline of the guard in charge, even if that guard is dead.
-    pub(crate) fn deadline(&self) -> Option<Moment> {
-        let recorded = fs::metadata(self.0.join(GUARD)).ok()?.modified().ok()?;
-        recorded.duration_since(UNIX_EPOCH).ok().map(Moment::at)
+    pub(crate) fn gate(&self) -> Gate {
+        Gate(self.0.join(GUARD))
     }
 
     pub(super) fn record_guard_error(&self, error: &io::Error) {
@@ -191,25 +157,6 @@ impl VolumeDir {
         let path = self.0.join(GUARD_ERROR);
         let bytes = fs::read(&path).ok()?;
         fs::remove_file(path).ok().and(serde_json::from_slice(&bytes).ok())
-    }
-
-    /// Forbids further publishing, until a guard takes charge.
-    pub(super) fn close(&self) -> io::Result<()> {
-        unless_missing(fs::remove_file(self.0.join(GUARD)))
-    }
-
-    /// Returns the file of the guard in charge, if that guard is alive.
-    pub(crate) fn guard(&self) -> Option<GuardFile> {
-        let path = self.0.join(GUARD);
-        File::open(&path).ok().filter(|_| Lock::is_held(&path)).map(|file| GuardFile(file.into()))
-    }
-
-    pub(crate) fn in_charge(&self, guard: &GuardFile) -> InCharge {
-        match (fs::metadata(self.0.join(GUARD)), guard.0.metadata()) {
-            (Ok(current), Ok(given)) if current.ino() == given.ino() => InCharge::Same,
-            (Ok(_), Ok(_)) => InCharge::Other,
-            _ => InCharge::None,
-        }
     }
 
     fn write(&self, path: &Path, record: &impl Serialize) -> io::Result<()> {
@@ -243,29 +190,9 @@ mod tests {
     }
 
     #[test]
-    fn guard_is_in_charge_until_it_is_replaced_or_dies_or_the_volume_is_closed() {
+    fn error_of_a_guard_is_reported_once() {
         let volumes = tempfile::tempdir().unwrap();
         let dir = staged(volumes.path());
-        let first = dir.take_charge(Moment::now()).unwrap();
-        let second = dir.take_charge(Moment::now()).unwrap();
-        let seen = dir.guard().unwrap();
-        assert_eq!([&first, &seen].map(|guard| dir.in_charge(guard)), [InCharge::Other, InCharge::Same]);
-        second.0.unlock().unwrap();
-        assert!(dir.guard().is_none());
-        dir.close().unwrap();
-        assert_eq!(dir.in_charge(&seen), InCharge::None);
-    }
-
-    #[test]
-    fn deadline_and_error_of_the_guard_in_charge_outlive_it() {
-        let volumes = tempfile::tempdir().unwrap();
-        let dir = staged(volumes.path());
-        let at = |seconds| Moment::at(std::time::Duration::from_secs(seconds));
-        let replaced = dir.take_charge(at(1)).unwrap();
-        assert_eq!(dir.deadline(), Some(at(1)));
-        dir.take_charge(at(2)).unwrap().set_deadline(at(3)).unwrap();
-        replaced.set_deadline(at(4)).unwrap();
-        assert_eq!(dir.deadline(), Some(at(3)));
         dir.record_guard_error(&io::Error::other("why"));
         assert_eq!([dir.take_guard_error(), dir.take_guard_error()], [Some("why".into()), None]);
     }

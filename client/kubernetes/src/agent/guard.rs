@@ -15,15 +15,16 @@ use std::time::Duration;
 
 use cairn_client_agent::host::GuardMessage;
 use cairn_client_agent::machine::Ended;
+use cairn_client_guard::gate::{InCharge, Opening};
 use cairn_client_guard::messages::{AgentChannel, AgentMessage, PauseEnd, PauseReport};
+use cairn_client_guard::process::Pause;
 use cairn_client_protocol::lease::{Alarm, Moment};
 use cairn_client_terminal::globals::Globals;
 use rustix::process::{Signal, getpid};
 use tokio::task::{JoinHandle, LocalSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::directory::{GuardFile, InCharge, VolumeDir};
-use super::freeze::Freeze;
+use super::directory::VolumeDir;
 use super::pods::Pods;
 use super::spec::POD_GRACE;
 use renewal::Renewal;
@@ -83,7 +84,7 @@ struct Guard {
     deadline: Alarm,
     /// The last write of the deadline to the guard's file.
     recording: Option<JoinHandle<io::Result<()>>>,
-    pause: Option<Freeze>,
+    pause: Option<Pause<Pods>>,
     /// Time at which evicted pods are killed.
     grace_until: Option<Instant>,
 }
@@ -112,7 +113,7 @@ impl Guard {
     async fn serve(mut self, agent: &mut AgentChannel) -> io::Result<()> {
         let Some(AgentMessage::Until { kill, .. }) = agent.order().await else { return Ok(()) };
         self.deadline.set(kill)?;
-        let own = match self.pods.thaw().and_then(|()| self.pods.dir.take_charge(kill)) {
+        let own = match self.pods.thaw().and_then(|()| self.pods.dir.gate().open(kill)) {
             Ok(own) => own,
             Err(error) => {
                 agent.send(GuardMessage::Failed(error.to_string())).await;
@@ -123,14 +124,14 @@ impl Guard {
         let watched = self.watch(agent, &own).await;
         let end = *watched.as_ref().unwrap_or(&RunEnd::Aborted);
         self.resume(agent, PauseEnd::Interrupted).await;
-        if self.pods.dir.in_charge(&own) == InCharge::Other {
+        if self.pods.dir.gate().in_charge(&own) == InCharge::Other {
             return Ok(());
         }
         if end == RunEnd::Late {
             agent.send(GuardMessage::Stopping).await;
         }
         let must_fence = self.fences || self.grace_until.is_some();
-        let closed = if must_fence { self.pods.until_fenced().await } else { self.pods.dir.close() };
+        let closed = if must_fence { self.pods.until_fenced().await } else { self.pods.dir.gate().close() };
         let is_orderly = end == RunEnd::Stopped && closed.is_ok();
         agent
             .send(GuardMessage::Ended(if is_orderly { Ended { code: Some(0), ..Ended::default() } } else { KILLED }))
@@ -150,7 +151,7 @@ impl Guard {
     }
 
     /// Moves the fence, and records its time for the plugin, which stands in for a dead guard.
-    fn extend(&mut self, own: &GuardFile, deadline: Moment) -> io::Result<()> {
+    fn extend(&mut self, own: &Opening, deadline: Moment) -> io::Result<()> {
         // The fence must not wait for the disk. A skipped or failed write leaves an earlier time, which is safe.
         if self.recording.as_ref().is_none_or(JoinHandle::is_finished) {
             let own = own.clone();
@@ -160,13 +161,13 @@ impl Guard {
     }
 
     /// Serves the agent until the run ends, or until this guard is no longer in charge.
-    async fn watch(&mut self, agent: &mut AgentChannel, own: &GuardFile) -> io::Result<RunEnd> {
+    async fn watch(&mut self, agent: &mut AgentChannel, own: &Opening) -> io::Result<RunEnd> {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let paused = async {
                 match &mut self.pause {
-                    Some(pause) => (pause.number, pause.next(&self.pods).await),
+                    Some(pause) => (pause.number, pause.next().await),
                     None => pending().await,
                 }
             };
@@ -178,7 +179,7 @@ impl Guard {
                     Some(AgentMessage::Until { kill, .. }) => self.extend(own, kill)?,
                     Some(AgentMessage::Pause { number, limit }) => {
                         self.resume(agent, PauseEnd::Interrupted).await;
-                        self.pause = Some(Freeze::new(number, limit));
+                        self.pause = Some(Pause::new(number, limit, Some(self.pods.clone())));
                     }
                     Some(AgentMessage::Resume { number }) => {
                         if self.pause.as_ref().is_some_and(|pause| pause.number == number) {
@@ -208,7 +209,7 @@ impl Guard {
                     Err(end) => self.resume(agent, end).await,
                 },
                 _ = checks.tick() => {
-                    if self.pods.dir.in_charge(own) != InCharge::Same || self.pods.dir.disk_failure().is_some() {
+                    if self.pods.dir.gate().in_charge(own) != InCharge::Same || self.pods.dir.disk_failure().is_some() {
                         return Ok(RunEnd::Aborted);
                     }
                     // Keep the list current on which a fence falls back.
@@ -225,15 +226,15 @@ impl Guard {
     async fn resume(&mut self, agent: &mut AgentChannel, end: PauseEnd) {
         if let Some(pause) = self.pause.take() {
             let number = pause.number;
-            agent.report(number, PauseReport::Ended(end, pause.end())).await;
+            agent.report(number, pause.end(end)).await;
         }
     }
 
     /// Renews the lease while this host may still save the last state. The renewals end with `self`.
-    async fn keep_lease(mut self, own: &GuardFile) -> io::Result<()> {
+    async fn keep_lease(mut self, own: &Opening) -> io::Result<()> {
         self.renewal.start();
         let dir = &self.pods.dir;
-        while dir.is_staged() && dir.in_charge(own) != InCharge::Other && dir.disk_failure().is_none() {
+        while dir.is_staged() && dir.gate().in_charge(own) != InCharge::Other && dir.disk_failure().is_none() {
             tokio::select! {
                 biased;
                 term = self.renewal.next() => match term {

@@ -7,6 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairn_client_guard::cgroup::Cgroup;
+use cairn_client_guard::enclosure::Enclosure;
+use cairn_client_guard::gate::Gate;
 use cairn_client_guard::pauser::Guarded;
 use cairn_client_mount as mount;
 use cairn_store::proc::Process;
@@ -60,11 +62,6 @@ impl Pods {
         self.cgroups.of_pod(&pod.uid).map(drop).ok_or_else(|| io::Error::other(message))
     }
 
-    /// Returns their cgroups, in the order in which all guards lock them.
-    pub(super) fn cgroups(&self) -> io::Result<BTreeSet<Cgroup>> {
-        Ok(self.list()?.iter().filter_map(|pod| self.cgroups.of_pod(&pod.uid)).collect())
-    }
-
     /// Thaws the pods that a dead guard has left frozen.
     pub(crate) fn thaw(&self) -> io::Result<()> {
         for cgroup in self.cgroups()? {
@@ -88,13 +85,9 @@ impl Pods {
         }
     }
 
-    /// Kills the pods, keeps them from ever restarting, and has the plugin delete them. A failed step skips no other.
-    pub(crate) fn fence(&self) -> io::Result<()> {
-        // The kill comes first, because each further step may wait for the disk.
-        let mut result = self.kill().map(drop).and(self.dir.close());
-        for pod in self.list()? {
-            result = result.and(target::block(&pod.target)).and(self.dir.evict(&pod));
-        }
+    /// Fences the pods, and waits until their processes have exited.
+    pub(crate) fn fence_and_wait(&self) -> io::Result<()> {
+        let result = self.fence();
         let start = Instant::now();
         while self.kill()? {
             if start.elapsed() >= EXIT_MAX {
@@ -120,15 +113,31 @@ impl Pods {
         is_complete
     }
 
-    /// Runs [`Pods::fence`] on a thread that may block.
+    /// Runs [`Pods::fence_and_wait`] on a thread that may block.
     pub(crate) async fn until_fenced(&self) -> io::Result<()> {
         let pods = self.clone();
-        tokio::task::spawn_blocking(move || pods.fence()).await?
+        tokio::task::spawn_blocking(move || pods.fence_and_wait()).await?
+    }
+}
+
+impl Enclosure for Pods {
+    const IS_SHARED: bool = true;
+
+    fn gate(&self) -> Gate {
+        self.dir.gate()
     }
 
-    /// Returns whether there was a process to kill.
-    fn kill(&self) -> io::Result<bool> {
-        Ok(self.cgroups()?.iter().filter(|cgroup| cgroup.fence()).count() > 0)
+    fn cgroups(&self) -> io::Result<BTreeSet<Cgroup>> {
+        Ok(self.list()?.iter().filter_map(|pod| self.cgroups.of_pod(&pod.uid)).collect())
+    }
+
+    /// Blocks the pods' targets, and has the plugin delete the pods. The kubelet restarts a container without passing the gate.
+    fn end_run(&self) -> io::Result<()> {
+        let mut result = Ok(());
+        for pod in self.list()? {
+            result = result.and(target::block(&pod.target)).and(self.dir.evict(&pod));
+        }
+        result
     }
 }
 

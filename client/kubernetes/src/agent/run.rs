@@ -80,7 +80,7 @@ impl<'a> Workload for PodWorkload<'a> {
     }
 
     fn vacate(&self) -> Result<(), FileFault> {
-        self.pods.fence().map_err(|error| FileFault::new("stop the pods of", self.pods.dir.path(), &error))
+        self.pods.fence_and_wait().map_err(|error| FileFault::new("stop the pods of", self.pods.dir.path(), &error))
     }
 
     fn relay(&self, note: Note) -> Option<Note> {
@@ -118,7 +118,7 @@ impl PodRun<'_> {
         self.guard_failure = Some("the guard process has failed");
         let PodWorkload { pods, fences, .. } = &self.workload;
         let must_fence = *fences || matches!(self.order.get(), Some(AgentMessage::Signal(_)));
-        if let Err(error) = if must_fence { pods.until_fenced().await } else { pods.dir.close() } {
+        if let Err(error) = if must_fence { pods.until_fenced().await } else { pods.dir.gate().close() } {
             tracing::warn!(%error, "cannot fence the pods");
         }
         GuardMessage::Ended(KILLED)

@@ -76,8 +76,8 @@ impl Evictions<'_> {
         let dir = &self.pods.dir;
         let uses_volume = |pod: &Pod| target::is_mounted(&pod.target).unwrap_or(true);
         loop {
-            if dir.guard().is_none() && self.pods.list().is_ok_and(|pods| pods.iter().any(uses_volume)) {
-                let is_overdue = fencing && dir.deadline().is_none_or(|deadline| deadline.left().is_zero());
+            if dir.gate().opening().is_none() && self.pods.list().is_ok_and(|pods| pods.iter().any(uses_volume)) {
+                let is_overdue = fencing && dir.gate().deadline().is_none_or(|deadline| deadline.left().is_zero());
                 if let Err(error) = if is_overdue { self.pods.until_fenced().await } else { self.pods.thaw() } {
                     tracing::warn!(%error, name = %self.spec.name, "cannot stand in for the volume's guard");
                 }
