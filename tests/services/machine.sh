@@ -117,6 +117,13 @@ arguments_arrive_unchanged_and_a_removal_keeps_the_data() {
     ip address | exits 1 grep 10.78.0.60
 }
 
+root_program_cannot_change_addresses_unless_root_is_named() {
+    local command=(cairn run rights --state /srv/rights/ --address 10.78.0.60 --restarts 0)
+    "${command[@]}" -- sh -c '! ip link set lo up' |& grep 'not permitted'
+    "${command[@]}" --user root -- sh -c 'ip link set lo up > /srv/rights/done'
+    cairn rm rights --yes
+}
+
 service_with_a_bucket_continues_on_an_empty_disk() {
     local command=(cairn service add solo --state /srv/solo/data/ --to /srv/bucket --user redis --
         redis-server --port 6390 --dir /srv/solo/data --appendonly yes)

@@ -221,7 +221,8 @@ impl Guard {
         command
             .args(args.folder.iter().flat_map(|folder| [Path::new("--folder"), folder]))
             .args(args.user.iter().flat_map(|user| ["--user", user]))
-            .args(args.address.first().map(|_| "--has-address"))
+            // An engine needs the same capabilities for its own networks.
+            .args(args.address.first().filter(|_| self.slice.is_none()).map(|_| "--has-address"))
             .arg("--")
             .args(&args.command);
         let child = command.stdin(Stdio::null()).process_group(0).spawn()?;

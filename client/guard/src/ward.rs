@@ -10,7 +10,7 @@ use std::{fs, io};
 use cairn_client_protocol::fault::Cause;
 use nix::unistd::{Uid, initgroups, setgid, setuid};
 use rustix::process::{Signal, geteuid, getppid, set_parent_process_death_signal};
-use rustix::thread::{capabilities, set_capabilities, set_no_new_privs};
+use rustix::thread::{capabilities, remove_capability_from_bounding_set, set_capabilities, set_no_new_privs};
 
 use crate::args::WardArgs;
 use crate::{address, print_error};
@@ -65,6 +65,10 @@ fn replacement_dir(path: &Path) -> Option<&Path> {
 
 fn drop_privileges(args: &WardArgs) -> io::Result<()> {
     if args.has_address {
+        // Root regains its bounding set at each exec. An explicit `--user root` keeps that.
+        if args.user.is_none() && geteuid().is_root() {
+            address::CAPABILITIES.iter().try_for_each(remove_capability_from_bounding_set)?;
+        }
         // This also removes them from the ambient set.
         let mut sets = capabilities(None)?;
         sets.inheritable.remove(address::CAPABILITIES);
