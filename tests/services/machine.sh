@@ -195,11 +195,16 @@ standby_stops_a_project_without_the_override() {
     docker-compose --file docker-compose.yml run -d --name task --no-deps web
     # The agent has not read this service, so it knows the container only by its file.
     echo 'services: { new: { image: localhost/redis, command: busybox sleep 1d, stop_signal: KILL } }' > new.yml
-    docker-compose --file docker-compose.yml --file new.yml up -d --no-deps web new
+    docker-compose --file docker-compose.yml --file new.yml up --no-start --no-deps web new || true
     eventually journalctl --unit cairn-run@shop --grep 'stopping a second copy'
+    eventually sh -c '! docker ps --all --filter label=com.docker.compose.project --format "{{.Names}}" | grep -vx task'
+    # The removal may interrupt Compose.
+    docker-compose --file docker-compose.yml up -d --no-deps web || true
     eventually sh -c '! docker ps --format "{{.Names}}" | grep -vx task'
+    pgrep -f 'docker events'
+    docker events --since 1m --until 0s --filter container=shop_web_1 --format '{{.TimeNano}} {{.Action}}' > /srv/events
     docker kill task
-    docker rm task shop_new_1
+    docker rm task
 }
 
 container_without_the_override_is_removed() {

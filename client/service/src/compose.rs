@@ -1,11 +1,12 @@
 //! A Compose project. An override file gives its services the slice, the gate and the volumes in the state.
 //!
 //! Compose reads that file by itself, so a plain `compose up` in the project's directory starts no second copy. `sources`
-//! arranges that. A call with other files lacks the gate: `starters` refuses a unit that makes one, and `containers` deals with
-//! the result of any other.
+//! arranges that. A call with other files lacks the gate: `starters` refuses a unit that makes one, and `containers` and
+//! `standby` deal with the result of any other.
 
 mod containers;
 mod sources;
+mod standby;
 mod starters;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use crate::volumes::{Site, is_volume_name};
 use sources::Sources;
 
 pub(crate) use sources::LISTED_OVERRIDE;
+pub(crate) use standby::prevent_second_copies;
 
 /// The arguments that print the project. A service of an inactive profile must not use the original volumes either.
 const CONFIG: [&str; 3] = ["--profile", "*", "config"];

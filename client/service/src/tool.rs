@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client_terminal::report::Report;
 use cairn_store::proc::OWN_PROGRAM;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 /// Time-out of a call that needs little work. An engine may hang.
@@ -62,8 +62,12 @@ impl Tool {
         self.outputs().await.map(|[out, _]| out)
     }
 
-    /// Returns both outputs of a successful run.
-    pub(crate) async fn outputs(self) -> Result<[String; 2], Report> {
+    /// Starts a call that prints until it is dropped.
+    pub(crate) fn follow(&self) -> std::io::Result<Child> {
+        self.command().stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
+    }
+
+    fn command(&self) -> Command {
         // The ward ends the call if this process is killed, so that it cannot disturb the next run.
         let mut command = Command::new(OWN_PROGRAM);
         command.args(["ward", "--parent", &std::process::id().to_string(), "--"]).arg(&self.program);
@@ -79,12 +83,17 @@ impl Tool {
         if let Some(folder) = &self.folder {
             command.current_dir(folder).env("PWD", folder);
         }
+        command
+    }
+
+    /// Returns both outputs of a successful run.
+    pub(crate) async fn outputs(self) -> Result<[String; 2], Report> {
         // Later arguments may hold passwords.
         let name =
             format!("`{} {} …`", self.program.display(), self.args.first().cloned().unwrap_or_default().display());
         let failed =
             |why: String| Report { hint: Some("correct that, and try again".into()), ..Report::internal(why) };
-        let output = timeout(self.timeout, command.output())
+        let output = timeout(self.timeout, self.command().output())
             .await
             .map_err(|_| failed(format!("{name} has not finished within {:?}", self.timeout)))?
             .map_err(|error| failed(Report::io(format!("cannot run {name}"))(error).message))?;

@@ -9,7 +9,7 @@ use super::Project;
 use crate::engine::Container;
 use crate::volumes::resolved;
 
-const PROJECT_LABEL: &str = "com.docker.compose.project";
+pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";
 const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 /// The label that lists the project's files, separated by commas. Compose 1 leaves them relative.
 const FILES_LABEL: &str = "com.docker.compose.project.config_files";
@@ -34,15 +34,18 @@ impl Project {
 
     /// Returns the containers that come from this project's files, or that Compose counts as one of its services.
     pub(crate) async fn containers(&self) -> Result<Vec<Container>, Report> {
-        let own_files = self.own_files();
         let mut containers = self.engine.inspect(self.ids_by_name().await?).await?;
-        containers.retain(|container| {
-            let [service, dir, files] =
-                [SERVICE_LABEL, DIRECTORY_LABEL, FILES_LABEL].map(|key| container.label(key).unwrap_or_default());
-            self.config.services.contains_key(service)
-                || files.split(',').any(|file| own_files.contains(&resolved(&Path::new(dir).join(file))))
+        containers.retain(|it| {
+            self.config.services.contains_key(it.label(SERVICE_LABEL).unwrap_or_default()) || self.has_created(it)
         });
         Ok(containers)
+    }
+
+    /// Returns whether a container comes from one of the user's files.
+    pub(super) fn has_created(&self, container: &Container) -> bool {
+        let own_files = self.own_files();
+        let [dir, files] = [DIRECTORY_LABEL, FILES_LABEL].map(|key| container.label(key).unwrap_or_default());
+        files.split(',').any(|file| own_files.contains(&resolved(&Path::new(dir).join(file))))
     }
 
     /// Checks that the user has not run the project under another name.
