@@ -1,0 +1,89 @@
+"""Cairn and Litestream behind one interface. Each replicates a database of its own through a proxy of its own."""
+
+import json
+import re
+import sys
+from abc import ABC, abstractmethod
+from contextlib import ExitStack
+from pathlib import Path
+
+import database
+import store
+from processes import Process
+from proxy import Proxy
+from usage import Meter
+
+
+class Replicator(ABC):
+    path: str
+    # Patterns for the keys of objects: those that add a version, which is group 1, and those with the whole state.
+    version_key: re.Pattern[str]
+    whole_key: re.Pattern[str]
+    proxy: Proxy
+    process: Process
+    meter: Meter
+
+    @abstractmethod
+    def restore_command(self, out: str, version: str | None = None) -> list[str]:
+        """Returns the command that restores a version, by default the newest."""
+
+    def writer_command(self, kind: str, tps: int) -> list[str]:
+        return [sys.executable, database.__file__, self.path, kind, str(tps)]
+
+    def arrivals(self) -> list[tuple[str, float]]:
+        """Returns each version, in order, with the time at which the store first had it."""
+        first: dict[str, float] = {}
+        for request in self.proxy.requests:
+            if request.completes_object and (found := self.version_key.search(request.key)):
+                first.setdefault(found[1], request.at)
+        # Both tools pad their versions with zeros.
+        return sorted(first.items())
+
+
+class Cairn(Replicator):
+    path = "cairn.db"
+    version_key = re.compile(r"/\d{10}-(\d{20})-")
+    whole_key = re.compile(r"/\d{10}-\d{20}-0{20}-")
+
+    def __init__(self, cleanup: ExitStack, store_port: int, interval: int, kind: str, tps: int) -> None:
+        self.proxy = Proxy(cleanup, store_port)
+        self._url = store.cairn_url(self.proxy.endpoint)
+        agent = ["cairn", "run", "app", "--state", self.path, "--every", f"{interval}s", "--to", self._url]
+        self.process = Process(cleanup, "cairn", [*agent, "--", *self.writer_command(kind, tps)])
+        self.process.wait_until(Path(f"{self.path}.commits").exists)
+        self.meter = Meter(cleanup, self.process.pid, program=int(Path(f"{self.path}.pid").read_text()))
+
+    def restore_command(self, out: str, version: str | None = None) -> list[str]:
+        selection = ["--version", version] if version else []
+        return ["cairn", "load", "app", "--from", self._url, "--out", out, *selection]
+
+
+class Litestream(Replicator):
+    path = "litestream.db"
+    version_key = re.compile(r"/0000/[0-9a-f]{16}-([0-9a-f]{16})\.ltx$")
+    whole_key = re.compile(r"/0{15}1-[0-9a-f]{16}\.ltx$")
+
+    def __init__(self, cleanup: ExitStack, store_port: int, interval: int, kind: str, tps: int) -> None:
+        self.proxy = Proxy(cleanup, store_port)
+        replica = {
+            "type": "s3",
+            "endpoint": self.proxy.endpoint,
+            "bucket": store.BUCKET,
+            "path": "litestream",
+            "region": store.REGION,
+            "force-path-style": True,
+            "access-key-id": store.CREDENTIAL,
+            "secret-access-key": store.CREDENTIAL,
+            "sync-interval": f"{interval}s",
+        }
+        # Litestream writes one object for each monitor-interval, whatever its sync-interval is.
+        db = {"path": str(Path(self.path).resolve()), "monitor-interval": f"{interval}s", "replica": replica}
+        Path("litestream.yml").write_text(json.dumps({"dbs": [db]}))
+        writer = Process(cleanup, "writer", self.writer_command(kind, tps))
+        writer.wait_until(Path(f"{self.path}.commits").exists)
+        self.process = Process(cleanup, "litestream", ["litestream", "replicate", "-config", "litestream.yml"])
+        self.meter = Meter(cleanup, self.process.pid)
+
+    def restore_command(self, out: str, version: str | None = None) -> list[str]:
+        selection = ["-txid", version] if version else []
+        return ["litestream", "restore", "-config", "litestream.yml", "-o", out, *selection, self.path]
