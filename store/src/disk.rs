@@ -46,6 +46,7 @@ mod markers;
 mod overwrite;
 mod patch_file;
 mod plain;
+mod ranges;
 mod read;
 mod real;
 mod scan;
@@ -79,6 +80,7 @@ pub use patch_file::{
     PATCH_FILE_KIND, decode_patch_file, empty_patch_file, encode_patch_file, patch_file_header, read_patch_file,
 };
 pub use plain::{open_regular, read_text};
+pub use ranges::RangeReader;
 pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};

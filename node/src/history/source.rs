@@ -2,20 +2,19 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_client_protocol::api::Error;
 use cairn_node_history::{Parent, Snapshot};
 use cairn_store::archive::key::Stem;
 use cairn_store::archive::manifest::Manifest;
-use cairn_store::disk::{Holes, OpenCopy};
+use cairn_store::disk::{Holes, OpenCopy, RangeReader};
 use cairn_store::meta::State;
-use cairn_store::patch::EDITS_MAX;
+use cairn_store::patch::{EDITS_MAX, PatchBuilder};
 use cairn_store::segment::{Segment, Version};
 
 use super::Histories;
 use crate::env::ReadAt;
-use crate::storage::tars::VerifiedCopy;
 use crate::support::jobs::Meter;
 
 /// An open copy. It stays readable after retention has removed its version (R13).
@@ -23,6 +22,7 @@ use crate::support::jobs::Meter;
 pub(super) struct Source {
     pub(super) manifest: Manifest,
     copy: OpenCopy,
+    reader: Arc<Mutex<RangeReader>>,
 }
 
 impl Source {
@@ -41,15 +41,17 @@ impl Source {
         let stem =
             Stem { cluster: node.cluster.id(), segment: segment.id, version, digest: record.digest, object: id };
         let attributes = state.attributes_of(segment.id, version).cloned();
-        let mut manifest = Manifest { attributes, ..Manifest::of(segment, version, record, &stem, None) };
+        let labels = state.labels_of(segment.id, version).cloned().unwrap_or_default();
+        let mut manifest = Manifest { attributes, labels, ..Manifest::of(segment, version, record, &stem, None) };
         manifest.drop_excess_labels();
-        Ok(Self { manifest, copy })
+        let reader = Arc::new(RangeReader::new(copy.content.clone(), copy.toc.table.clone()).into());
+        Ok(Self { manifest, copy, reader })
     }
 
     /// Returns the verified bytes. `meter` follows the offset of the reads.
     pub(super) fn snapshot(&self, meter: Arc<Meter>) -> Snapshot {
         meter.expect(self.manifest.size);
-        let content = Arc::new(Metered { copy: VerifiedCopy::new(self.copy.clone()), meter });
+        let content = Arc::new(Metered { source: self.clone(), meter });
         Snapshot { manifest: self.manifest.clone(), content }
     }
 
@@ -58,27 +60,34 @@ impl Source {
         let patched = child.copy.patched.as_ref();
         // Without the records of the stack, all bytes are compared.
         let changed = patched.and_then(|(_, content)| content.changes_since(self.manifest.digest, EDITS_MAX).ok()?);
+        let unknown = PatchBuilder::new(child.manifest.size, EDITS_MAX).finish();
+        // The upload reads the same bytes, and reports an error.
+        let _ = child.reader().inherit(&self.reader(), changed.as_ref().unwrap_or(&unknown));
         Parent { snapshot: self.snapshot(Arc::default()), changed }
+    }
+
+    fn reader(&self) -> MutexGuard<'_, RangeReader> {
+        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 struct Metered {
-    copy: VerifiedCopy,
+    source: Source,
     meter: Arc<Meter>,
 }
 
 impl ReadAt for Metered {
     fn size(&self) -> u64 {
-        self.copy.size()
+        self.source.manifest.size
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.meter.reach(offset);
-        self.copy.read_exact_at(buffer, offset)
+        self.source.reader().read(buffer, offset)
     }
 
     fn unchanged(&self) -> io::Result<bool> {
-        self.copy.unchanged()
+        Ok(true)
     }
 
     fn file(&self) -> Option<&File> {
@@ -86,6 +95,6 @@ impl ReadAt for Metered {
     }
 
     fn holes(&self) -> Holes {
-        self.copy.holes()
+        self.source.copy.content.holes()
     }
 }

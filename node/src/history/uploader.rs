@@ -200,7 +200,10 @@ impl Uploader {
         let source = Source::open(node, &state, segment, segment.head).await?;
         // Retention removes a version whose upload outlasts a few saves.
         let known = self.status().parent.clone().filter(|parent| parent.manifest.version == writer.newest());
-        let parent = Source::open(node, &state, segment, writer.newest()).await.ok().or(known);
+        let parent = match known {
+            None => Source::open(node, &state, segment, writer.newest()).await.ok(),
+            known => known,
+        };
         let child = source.clone();
         let parent = node.env.blocking(move || parent.map(|parent| parent.as_parent_of(&child))).await.ok().flatten();
         self.status().meter = Arc::default();
