@@ -25,17 +25,18 @@ const FRAME_SUMMED_BYTES: usize = 8;
 /// A running checksum.
 #[derive(Clone, Copy)]
 struct Checksum {
-    /// Decoder for the byte order that the log's magic selects.
-    decode: fn([u8; 4]) -> u32,
+    /// The byte order that the log's magic selects.
+    is_big_endian: bool,
     sums: [u32; 2],
 }
 
 impl Checksum {
     fn add(&mut self, bytes: &[u8]) {
+        let decode = |word| if self.is_big_endian { u32::from_be_bytes(word) } else { u32::from_le_bytes(word) };
         let [mut first, mut second] = self.sums;
         for [even, odd] in bytes.as_chunks().0.as_chunks().0 {
-            first = first.wrapping_add((self.decode)(*even)).wrapping_add(second);
-            second = second.wrapping_add((self.decode)(*odd)).wrapping_add(first);
+            first = first.wrapping_add(decode(*even)).wrapping_add(second);
+            second = second.wrapping_add(decode(*odd)).wrapping_add(first);
         }
         self.sums = [first, second];
     }
@@ -66,12 +67,12 @@ impl<'a> Log<'a> {
             return Ok(None);
         }
         let [magic, version, page_bytes, _checkpoint, salt @ .., first, second] = numbers::<8>(&header);
-        let decode = match magic.to_be_bytes() {
-            LOG_MAGIC_LITTLE_ENDIAN => u32::from_le_bytes,
-            LOG_MAGIC_BIG_ENDIAN => u32::from_be_bytes,
+        let is_big_endian = match magic.to_be_bytes() {
+            LOG_MAGIC_LITTLE_ENDIAN => false,
+            LOG_MAGIC_BIG_ENDIAN => true,
             _ => return Ok(None),
         };
-        let mut header_checksum = Checksum { decode, sums: [0; 2] };
+        let mut header_checksum = Checksum { is_big_endian, sums: [0; 2] };
         header_checksum.add(header.get(..HEADER_SUMMED_BYTES).unwrap_or_default());
         if !is_page_size(page_bytes) || header_checksum.sums != [first, second] {
             return Ok(None);

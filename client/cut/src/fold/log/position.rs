@@ -45,9 +45,12 @@ impl LogPosition {
             return None;
         }
         let log = Log::open(&file).ok()??;
-        let commit = log.last_commit(&mut Vec::new()).ok()?;
+        let mut valid = Vec::new();
+        let commit = log.last_commit(&mut valid).ok()?;
         let last = commit.map(|commit| (commit.end - log.frame_bytes() as u64, commit.header));
-        let (pages, _) = pages_of_round(&log, log.salt, HEADER_BYTES as u64)?;
+        // A later transaction may replace the frames after the last commit.
+        let (mut pages, _) = pages_of_round(&log, log.salt, last.map_or(HEADER_BYTES as u64, |(offset, _)| offset))?;
+        pages.extend(valid);
         let now = Self { salt: log.salt, page_bytes: log.page_bytes, pages, last };
         let written = earlier.and_then(|earlier| {
             let unseen = earlier.unseen_pages(&log)?;
