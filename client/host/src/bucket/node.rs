@@ -31,6 +31,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which a dead node is started again.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+/// Settings of glibc. By default, each thread keeps the large buffers that it has freed.
+const ALLOCATOR: [(&str, &str); 3] =
+    [("MALLOC_ARENA_MAX", "1"), ("MALLOC_MMAP_THRESHOLD_", "2097152"), ("MALLOC_TRIM_THRESHOLD_", "8388608")];
 
 /// A running node. Dropping it kills the process, whose acknowledged work is durable.
 ///
@@ -85,7 +88,7 @@ impl EmbeddedNode {
         command.arg("--dir").arg(&dir).arg(format!("--die-with-parent={}", std::process::id()));
         command.args([format!("--set=listen.rpc={endpoint}"), format!("--set=listen.data={data}")]);
         // The node must outlast a Ctrl-C, for the last upload. The service manager watches only this process.
-        command.process_group(0).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+        command.process_group(0).env_remove("NOTIFY_SOCKET").envs(ALLOCATOR).stdin(Stdio::null());
         let mut child = command.stdout(Stdio::piped()).spawn().map_err(failed())?;
         let output = child.stdout.take();
         command.stdout(Stdio::null());

@@ -20,11 +20,13 @@ use crate::output;
 
 /// The file in the data directory that names the node's store.
 const URL_FILE: &str = "url";
-/// The agent reports the node's troubles, and its own `--every` paces the uploads.
+/// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
 const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
 listen.unix = ""
 log.level = "error"
+raft = { heartbeat = "1s", election_min = "2s", election_max = "3s" }
+limits.down_after = "30s"
 global = { layout = "history", every = "1ms" }
 "#;
 
