@@ -35,8 +35,8 @@ pub struct Program {
     pub mount: Option<PathBuf>,
     /// Whether the guard freezes the command when the lease runs out, instead of stopping it.
     pub freezes: bool,
-    /// Whether its large state is saved as an image from the first version on.
-    pub is_server: bool,
+    /// Whether its directory is always saved as an image.
+    pub needs_images: bool,
     /// The command's user. `None`: the agent's.
     pub user: Option<String>,
     /// The addresses that this machine has while the command runs.

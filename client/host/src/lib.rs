@@ -96,7 +96,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
             mount: capture.is_mounted().then(|| state.path().into()),
             freezes: args.on_outage == OnOutage::Freeze,
-            is_server: args.bucket.to.is_some(),
+            needs_images: args.bucket.to.is_some(),
             ..args.program.into_program(&args.name, state.path())
         };
         if program.setup().is_unfenced {

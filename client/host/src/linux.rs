@@ -118,6 +118,9 @@ pub async fn run_agent(
         paused: Arc::clone(&paused),
         has_command: workload.is_visible(),
         is_server: workload.is_server(),
+        needs_images: workload.needs_images()
+            && config.settings.capture != Capture::Closed
+            && !config.settings.live_snapshot,
         has_snapshot: config.settings.live_snapshot,
     };
     let output = InPlace::new(state.path().into(), matches!(config.settings.capture, Capture::Auto | Capture::Pause));

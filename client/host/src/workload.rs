@@ -62,6 +62,11 @@ pub trait Workload {
         false
     }
 
+    /// Returns whether a directory is an image even if its files are closed, because each changed byte is uploaded.
+    fn needs_images(&self) -> bool {
+        false
+    }
+
     /// Returns the file that names a volume outside the state, once the processes have written to it.
     fn unsaved_volume_file(&self) -> Option<PathBuf> {
         None
@@ -97,8 +102,12 @@ impl Workload for Program {
         !self.command.is_empty()
     }
 
+    fn needs_images(&self) -> bool {
+        self.needs_images
+    }
+
     fn is_server(&self) -> bool {
-        self.is_server || self.slice.is_some() || std::env::var_os(CHECKSUM_VARIABLE).is_some()
+        self.slice.is_some() || std::env::var_os(CHECKSUM_VARIABLE).is_some()
     }
 
     fn folder(&self) -> &Path {

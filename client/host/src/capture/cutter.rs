@@ -43,6 +43,8 @@ pub(crate) struct CaptureSetup {
     pub(crate) has_command: bool,
     /// Whether the application is expected to keep its files open.
     pub(crate) is_server: bool,
+    /// Whether a directory is always saved as an image.
+    pub(crate) needs_images: bool,
     /// Whether a command writes the snapshots.
     pub(crate) has_snapshot: bool,
 }

@@ -83,3 +83,17 @@ fn wrong_key_or_place_never_starts_the_program() {
         assert!(!refused.stderr.contains(&other_key[40..60]), "the error shows the secret");
     }
 }
+
+#[test]
+fn closed_file_that_grows_does_not_upload_the_files_after_it() {
+    let bucket = Bucket::in_directory();
+    files::random(&bucket.folder("state"), "z", 2 << 20, 1);
+    for size in [1000, 9000] {
+        bucket
+            .cairn(&format!("run app --state state/ --to URL -- dd if=state/z of=state/a bs={size} count=1"))
+            .expect(0);
+    }
+    let objects = bucket.folder("store/names/app");
+    let stored: u64 = files::names(&objects).iter().map(|name| objects.join(name).metadata().unwrap().len()).sum();
+    assert!((2 << 20..3 << 20).contains(&stored), "{stored}");
+}

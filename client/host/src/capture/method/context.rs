@@ -56,7 +56,9 @@ impl Context {
         if self.reader.seeks_layout() && !self.hangs.is_hung() {
             let index = timeout(NEWEST_WAIT_MAX, async { self.open_newest_here().await?.index().await }).await;
             self.reader.inherit(index.ok().flatten()).await;
-            if self.reader.expects_large_cuts().await && self.takes_first_image().await {
+            if self.reader.setup.needs_images
+                || self.reader.expects_large_cuts().await && self.takes_first_image().await
+            {
                 self.reader.begin_series().await;
             }
         }
