@@ -172,3 +172,18 @@ fn rollback_waits_for_the_agent_and_replaces_the_files_of_its_crash() {
     resume(&bucket, "a", "", "good");
     assert_eq!(load(&bucket, "--version 2"), "mistake");
 }
+
+#[test]
+fn clone_of_a_disk_stands_by_for_the_lease_of_its_original() {
+    let bucket = Bucket::in_directory();
+    super::save(&bucket, "one", "");
+    let original = resume(&bucket, "a", "--standby", "one");
+    // A temporary file may vanish during the copy.
+    std::process::Command::new("cp").args(["-a", "a", "b"]).current_dir(bucket.dir()).output().unwrap();
+    std::fs::write(bucket.dir().join("b/.state.cairn-node/boot"), "another kernel").unwrap();
+    let mut clone = super::start(&bucket, "b", "--standby");
+    clone.until("standing_by");
+    write(&bucket, "a", "two");
+    stop(original).expect(0);
+    assert_eq!(clone.until_output("found "), "two");
+}
