@@ -1,6 +1,7 @@
 //! Reads one base or patch in order. It returns only authenticated bytes.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
@@ -114,6 +115,7 @@ impl Sealed {
             let part = part.ok_or_else(|| self.unreadable(Flaw::Missing))?;
             self.buffer.extend_from_slice(&part);
         }
+        self.history.downloaded.fetch_add(end - self.unread.start, Ordering::Relaxed);
         self.unread.start = end;
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +35,7 @@ pub struct History {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) secrets: Secrets,
     folder: String,
+    pub(crate) downloaded: Arc<AtomicU64>,
 }
 
 /// A head as it was read. Two values are equal only if no write came between them.
@@ -49,7 +51,17 @@ impl History {
     /// Creates the handle, without a request.
     pub fn new(host: Arc<dyn Host>, secrets: Secrets, name: &Name) -> Self {
         // No name has this character, so no name's directory is inside another's.
-        Self { host, secrets, folder: format!("{FOLDER}/{}", name.as_str().replace('/', "=")) }
+        Self {
+            host,
+            secrets,
+            downloaded: Arc::default(),
+            folder: format!("{FOLDER}/{}", name.as_str().replace('/', "=")),
+        }
+    }
+
+    /// Returns the number of bytes of bases and patches that this handle has read.
+    pub fn downloaded(&self) -> u64 {
+        self.downloaded.load(Ordering::Relaxed)
     }
 
     /// Returns the names that have objects in a store.
@@ -134,9 +146,13 @@ impl History {
         Ok(listing)
     }
 
+    pub(crate) async fn read_sealed_head(&self) -> Result<Option<(Bytes, Tag)>, Error> {
+        self.host.read_tagged(&self.key(HEAD), size_max(FRAME_BYTES as u64)).await
+    }
+
     pub(crate) async fn read_head(&self) -> Result<Option<Found>, Error> {
         let key = self.key(HEAD);
-        let Some((object, tag)) = self.host.read_tagged(&key, size_max(FRAME_BYTES as u64)).await? else {
+        let Some((object, tag)) = self.read_sealed_head().await? else {
             return Ok(None);
         };
         let head = open_small(&self.secrets, &key, &object).and_then(|content| Head::decode(&content));

@@ -21,7 +21,7 @@
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
 //! - `history`: one name's head and listing; `upload`, `download`: one object;
 //! - `succession`: which cluster may continue a history;
-//! - `writer`, `restore`, `verify`: the operations.
+//! - `writer`, `restore`, `verify`, `repair`: the operations.
 
 mod changes;
 mod download;
@@ -30,6 +30,7 @@ pub mod format;
 mod history;
 pub mod host;
 mod plan;
+mod repair;
 mod restore;
 mod succession;
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub use changes::{Parent, Snapshot};
 pub use error::Error;
 pub use history::{FOLDER, Found, History};
 pub use plan::Choice;
+pub use repair::repair_head;
 pub use restore::Restore;
 pub use succession::{Admission, Tip};
 pub use verify::{Verified, verify};

@@ -28,6 +28,9 @@ pub fn explain(name: &Name, error: Failed) -> Error {
                 "load version {version}, or continue from it: `cairn rollback {name} --to URL --version {version}`"
             ),
         ),
+        Failed::Unreadable { key, .. } if key.ends_with("/head") => {
+            (Code::Corrupt, format!("stop its writers, and run `cairn global verify URL {name} --repair`"))
+        }
         Failed::Unreadable { .. } | Failed::Broken { .. } => {
             (Code::Corrupt, "see `cairn global verify URL`, and bring the damaged objects back".into())
         }

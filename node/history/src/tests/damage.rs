@@ -134,3 +134,28 @@ fn probe_finds_a_store_that_ignores_conditions() {
     store.shelf().ignores_conditions = true;
     assert!(matches!(block_on(history(&store, &[1]).probe()), Err(Error::Unconditional)));
 }
+
+#[test]
+fn rebuilt_head_has_every_version_and_no_late_upload_of_a_former_writer() {
+    let mut machine = Machine::new(100_000, Retention::default());
+    machine.work(20);
+    let found = block_on(machine.history.head()).unwrap().unwrap();
+    let former = block_on(crate::Writer::take(&machine.history, Some(found.clone()), found.head.terms)).unwrap();
+    machine.restart(&[1]);
+    machine.work(20);
+    for late in [22, 50] {
+        block_on(former.append(&snapshot(Version(late), 0, b"late"), None)).unwrap();
+    }
+    let repair = |secret| block_on(crate::repair_head(&history(&machine.store, &[secret])));
+    assert_eq!(repair(1).unwrap(), None);
+    let key = machine.history.key("head");
+    for remains in [None, Some(30)] {
+        let (head, time) = machine.store.shelf().objects.remove(&key).unwrap();
+        machine.store.shelf().objects.extend(remains.map(|length| (key.clone(), (head.slice(..length), time))));
+        assert!(repair(2).is_err());
+        assert_eq!(repair(1).unwrap(), Some(Version(41)));
+        assert_eq!(machine.versions(), Vec::from_iter(1..=41));
+        assert_eq!(machine.load(Choice::Number(Version(22))).unwrap().len(), 100_000);
+        machine.assert_restorable();
+    }
+}

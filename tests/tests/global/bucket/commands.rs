@@ -97,3 +97,14 @@ fn closed_file_that_grows_does_not_upload_the_files_after_it() {
     let stored: u64 = files::names(&objects).iter().map(|name| objects.join(name).metadata().unwrap().len()).sum();
     assert!((2 << 20..3 << 20).contains(&stored), "{stored}");
 }
+
+#[test]
+fn deleted_head_starts_no_program_until_it_is_rebuilt() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    std::fs::remove_file(bucket.dir().join("store/names/app/head")).unwrap();
+    let refused = start(&bucket, "a", "").end().expect(6);
+    assert!(refused.stdout.is_empty() && refused.stderr.contains("--repair"), "{refused:?}");
+    bucket.cairn("global verify URL app --repair").expect(0);
+    super::stop(super::resume(&bucket, "a", "", "one")).expect(0);
+}

@@ -125,8 +125,13 @@ pub(crate) fn history(globals: &Globals, store: &Store, args: &HistoryArgs) -> R
     delegate(globals, command, [args.name.as_str()])
 }
 
-pub(crate) fn verify(globals: &Globals, VerifyArgs { url, names, unencrypted }: VerifyArgs) -> Result<u8, Report> {
-    delegate(globals, Store { url, unencrypted }.command(&["history", "verify"])?, names.iter().map(Name::as_str))
+pub(crate) fn verify(
+    globals: &Globals,
+    VerifyArgs { url, names, repair, unencrypted }: VerifyArgs,
+) -> Result<u8, Report> {
+    let mut command = Store { url, unencrypted }.command(&["history", "verify"])?;
+    command.args(repair.then_some("--repair"));
+    delegate(globals, command, names.iter().map(Name::as_str))
 }
 
 pub(crate) fn key(globals: &Globals, rotate: Option<PathBuf>) -> Result<u8, Report> {

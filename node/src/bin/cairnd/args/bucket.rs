@@ -51,6 +51,9 @@ pub(crate) enum HistoryCommand {
     Verify {
         #[command(flatten)]
         store: StoreArgs,
+        /// Rebuild lost heads first.
+        #[arg(long)]
+        repair: bool,
         /// Names of the segments.
         names: Vec<Name>,
     },

@@ -1,12 +1,14 @@
-//! `cairn history --from`, `cairn global verify` and `cairn global key`. They need no node, and never write to the store.
+//! `cairn history --from`, `cairn global verify` and `cairn global key`. They need no node.
 
 mod key;
 mod store;
 
+use std::time::Duration;
+
 use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
 use cairn_node::env::ObjectError;
 use cairn_node::history::explain;
-use cairn_node_history::{Error, History, Verified};
+use cairn_node_history::{Error, History, Verified, repair_head};
 use cairn_store::archive::key::MARK;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
@@ -16,12 +18,16 @@ use crate::failure::{CORRUPT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::{self, Format};
 use crate::small_runtime;
 
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
 pub(crate) fn run(command: HistoryCommand, format: Format) -> Result<u8, Failure> {
     match command {
         HistoryCommand::List { store, since, name } => {
             small_runtime()?.block_on(list(&store, &name, WallTime(since), format))
         }
-        HistoryCommand::Verify { store, names } => small_runtime()?.block_on(verify(&store, names, format)),
+        HistoryCommand::Verify { store, repair, names } => {
+            small_runtime()?.block_on(verify(&store, names, repair, format))
+        }
         HistoryCommand::Key { rotate: Some(file) } => key::rotate(&file).map(|()| 0),
         HistoryCommand::Key { rotate: None } => key::print().map(|()| 0),
     }
@@ -41,7 +47,7 @@ async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -
     Ok(0)
 }
 
-async fn verify(store: &StoreArgs, mut names: Vec<Name>, format: Format) -> Result<u8, Failure> {
+async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: Format) -> Result<u8, Failure> {
     let (host, secrets) = store.open()?;
     let is_all = names.is_empty();
     if is_all {
@@ -50,10 +56,13 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, format: Format) -> Resu
     }
     let mut histories = Vec::new();
     for name in names {
-        if format == Format::Table {
-            output::note(&format!("verifying {name}"));
+        let history = History::new(host.clone(), secrets.clone(), &name);
+        if repair && let Some(version) = repair_head(&history).await.map_err(|error| explain(&name, error))? {
+            output::note(&format!(
+                "rebuilt the head of {name} at version {version}; set --retain-within and --retain-daily again"
+            ));
         }
-        match cairn_node_history::verify(&History::new(host.clone(), secrets.clone(), &name)).await {
+        match verify_with_progress(&history, &name, format).await {
             Ok(verified) => histories.push(view_of(name, verified)),
             Err(Error::NoVersion) if is_all => {}
             // One unreadable head must not hide the other names.
@@ -69,6 +78,19 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, format: Format) -> Resu
     let is_intact = histories.iter().all(VerifiedHistory::is_intact);
     print(&VerifiedHistories { histories }, format)?;
     Ok(if is_intact { 0 } else { CORRUPT })
+}
+
+async fn verify_with_progress(history: &History, name: &Name, format: Format) -> Result<Verified, Error> {
+    let mut verified = std::pin::pin!(cairn_node_history::verify(history));
+    loop {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut verified).await {
+            Ok(verified) => return verified,
+            Err(_) if format == Format::Table => {
+                output::note(&format!("verifying {name}: {} MiB read", history.downloaded() >> 20))
+            }
+            Err(_) => {}
+        }
+    }
 }
 
 fn view_of(name: Name, verified: Verified) -> VerifiedHistory {
