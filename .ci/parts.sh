@@ -145,8 +145,8 @@ part_losses() {
 }
 
 part s3 'global storage on two S3 servers' \
-    'node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
-    'global::s3 global::seaweed::'
+    'node/history node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
+    'global::s3 global::seaweed:: global::bucket::server::'
 
 part bucket 'real programs continue from SeaweedFS, Azurite and a directory' \
     "node/history node/src/history node/src/service/history node/src/env client/host $external/programs" 'programs::bucket::'

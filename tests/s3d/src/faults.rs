@@ -45,6 +45,8 @@ pub(crate) struct Fault {
     pub(crate) late_part: bool,
     /// Reply with a version id, like a versioned bucket.
     pub(crate) versioned: bool,
+    /// Ignore the `If-Match` of an upload.
+    pub(crate) unconditional: bool,
     /// Inject faults only into this number of matching requests.
     first: Option<u64>,
     /// Apply `status`, `cut` and `lost` only to every nth matching request: 3 means the third, the sixth, and so on.

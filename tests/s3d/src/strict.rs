@@ -219,6 +219,7 @@ impl Strict {
         if req.extensions.get::<Fault>().is_some_and(|fault| fault.flip) {
             input.body = input.body.take().map(flipped);
         }
+        input.if_match.take_if(|_| req.extensions.get::<Fault>().is_some_and(|fault| fault.unconditional));
         let done = self.files.put_object(req).await;
         outcome.or(done)
     }

@@ -159,3 +159,33 @@ fn rebuilt_head_has_every_version_and_no_late_upload_of_a_former_writer() {
         machine.assert_restorable();
     }
 }
+
+#[test]
+fn kill_at_any_step_of_an_upload_or_a_sweep_keeps_the_confirmed_version() {
+    let is_completed_after = |requests: usize| {
+        let mut machine = Machine::new(1000, Retention::default());
+        machine.work(31);
+        let confirmed = machine.path().last().unwrap().to;
+        let before = machine.bytes.clone();
+        machine.bytes[0] ^= 1;
+        let next = snapshot(confirmed.next(), 99_000, &machine.bytes);
+        let parent = machine.saved.take().map(|snapshot| crate::Parent { snapshot, changed: None });
+        machine.store.shelf().requests_left = Some(requests);
+        let mut is_confirmed = false;
+        let swept = block_on(async {
+            machine.writer.append(&next, parent).await?;
+            machine.writer.compact(&next).await?;
+            is_confirmed = machine.writer.confirm().await? > confirmed;
+            machine.writer.sweep().await
+        });
+        machine.store.shelf().requests_left = None;
+        machine.restart(&[1]);
+        block_on(machine.writer.sweep()).unwrap();
+        let found = machine.load(Choice::Newest).unwrap();
+        assert!(found == machine.bytes || found == before && !is_confirmed, "after {requests} requests");
+        assert!(block_on(verify(&machine.history)).unwrap().lost.is_empty());
+        swept.is_ok()
+    };
+    // The sweep alone deletes 32 patches.
+    assert!((0..100).position(is_completed_after) > Some(32));
+}

@@ -29,6 +29,8 @@ pub(super) struct Shelf {
     pub(super) has_faults: bool,
     pub(super) ignores_conditions: bool,
     pub(super) requests: usize,
+    /// Number of requests after which none arrives, as if the writer were killed.
+    pub(super) requests_left: Option<usize>,
     late: Vec<Write>,
 }
 
@@ -77,6 +79,9 @@ impl Memory {
     async fn arrive(&self) -> Result<(), Error> {
         self.travel().await;
         self.shelf().requests += 1;
+        if let Some(left) = &mut self.shelf().requests_left {
+            *left = left.checked_sub(1).ok_or_else(|| Error::Store("killed".into()))?;
+        }
         let late = self.shelf().late.len();
         if late > 0 && self.fault(60) {
             let nth = self.below(late);
