@@ -130,12 +130,16 @@ impl Histories {
             match history.head().await? {
                 Some(found) if is_own(&found.head.terms) && found.head.terms.hold != Hold::Removed => {
                     let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
-                    Writer::take(&history, Some(found), terms).await.map(drop)
+                    Writer::take(&history, Some(found), terms).await.map(Some)
                 }
-                _ => Ok(()),
+                _ => Ok(None),
             }
         };
-        self.briefly(mark).await.map_err(|error| explain(&segment.name, error))
+        let failed = |error| explain(&segment.name, error);
+        match self.briefly(mark).await.map_err(failed)? {
+            Some(writer) if self.setup.is_mirrored() => writer.purge().await.map_err(failed),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a segment's uploader, and starts it if necessary.

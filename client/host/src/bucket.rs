@@ -14,4 +14,4 @@ mod node;
 pub(crate) mod session;
 
 pub use args::{Store, ToArgs, store_url};
-pub use node::{EmbeddedNode, LEASE_DEFAULT, connect, with_hint};
+pub use node::{Coupling, EmbeddedNode, LEASE_DEFAULT, connect, with_hint};

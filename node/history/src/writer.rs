@@ -174,6 +174,13 @@ impl Writer {
         Ok(count)
     }
 
+    /// Deletes all versions of earlier writers. The head stays, because it fences them.
+    pub async fn purge(self) -> Result<(), Error> {
+        *self.chain() = Chain::new(Vec::new());
+        self.write_head(|head| (head.ends, head.pins) = Default::default()).await?;
+        self.sweep().await.map(drop)
+    }
+
     async fn write_head(&self, change: impl FnOnce(&mut Head)) -> Result<Head, Error> {
         let mut tenure = self.tenure.lock().await;
         tenure.head.path = self.chain().path().to_vec();

@@ -43,6 +43,12 @@ pub enum HistoryRole {
         /// Whether each claim and renewal replaces the head, so that the agent's lease ends with the head's (R5).
         is_fenced: bool,
     },
+    /// The node of Python's `local`, whose store has the same names as itself. A save waits for its upload, and a removal
+    /// deletes the history.
+    Mirrored {
+        /// The lease on each head.
+        lease: Duration,
+    },
     /// The node of a command with `--from`, which never writes to the store.
     Reader,
 }
@@ -50,9 +56,13 @@ pub enum HistoryRole {
 impl HistorySetup {
     pub(crate) fn lease(&self) -> Option<Duration> {
         match self.role {
-            HistoryRole::Embedded { lease, .. } => Some(lease),
+            HistoryRole::Embedded { lease, .. } | HistoryRole::Mirrored { lease } => Some(lease),
             HistoryRole::Member | HistoryRole::Reader => None,
         }
+    }
+
+    pub(crate) fn is_mirrored(&self) -> bool {
+        matches!(self.role, HistoryRole::Mirrored { .. })
     }
 
     pub(super) fn hold(&self) -> Hold {

@@ -65,7 +65,8 @@ impl Service {
     }
 
     pub(super) async fn release_history(&self, request: ReleaseHistory) -> Result<Progress<()>, Error> {
-        let histories = self.histories(|role| matches!(role, HistoryRole::Embedded { .. }))?;
+        let histories =
+            self.histories(|role| matches!(role, HistoryRole::Embedded { .. } | HistoryRole::Mirrored { .. }))?;
         histories.read_state().await?;
         let uploader = histories.uploader(&*self.segment(&request.name)?);
         let upload = uploader.meter();

@@ -25,7 +25,7 @@ pub struct ToArgs {
     unencrypted: bool,
     /// With --to: fail if the name has no version yet, as after a mistake in the URL.
     #[arg(long, requires = "to")]
-    must_exist: bool,
+    pub must_exist: bool,
     /// With --to: continue the history of a cluster that is gone.
     #[arg(long, requires = "to")]
     take_over: bool,

@@ -35,6 +35,17 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 const ALLOCATOR: [(&str, &str); 3] =
     [("MALLOC_ARENA_MAX", "1"), ("MALLOC_MMAP_THRESHOLD_", "2097152"), ("MALLOC_TRIM_THRESHOLD_", "8388608")];
 
+/// The way in which a node depends on its store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coupling {
+    /// It works on while the store is unreachable.
+    Loose,
+    /// An agent's lease ends when the store is unreachable.
+    Fenced,
+    /// Each save waits for its upload, and a removal deletes the history.
+    Mirrored,
+}
+
 /// A running node. Dropping it kills the process, whose acknowledged work is durable.
 ///
 /// The node also dies with the thread that has started it.
@@ -47,17 +58,20 @@ pub struct EmbeddedNode {
 }
 
 impl EmbeddedNode {
-    /// Starts a node that writes to the store, in `dir` or in a temporary directory. With `is_fenced`, an agent's lease
-    /// ends when the store is unreachable.
+    /// Starts a node that writes to the store, in `dir` or in a temporary directory.
     pub async fn writing(
         store: &Store,
         args: &ToArgs,
         dir: Option<&Path>,
         lease: Duration,
-        is_fenced: bool,
+        coupling: Coupling,
     ) -> Result<Self, Report> {
         let mut command = store.command(&["embedded"])?;
-        command.arg(format!("--lease-ms={}", lease.as_millis())).args(is_fenced.then_some("--fenced"));
+        command.arg(format!("--lease-ms={}", lease.as_millis())).args(match coupling {
+            Coupling::Loose => None,
+            Coupling::Fenced => Some("--fenced"),
+            Coupling::Mirrored => Some("--mirrored"),
+        });
         command.args(args.retain_within.map(|age| format!("--set=global.retain_within={}ms", age.as_millis())));
         command.args(args.retain_daily.map(|days| format!("--set=global.retain_daily={days}")));
         match dir {
@@ -111,6 +125,11 @@ impl EmbeddedNode {
         self.is_running()
     }
 
+    /// Returns its address, as `HOST:PORT`.
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
+    }
+
     /// Returns a client with the rights of the node's operator.
     pub fn client(&self, timeout: Duration) -> Client {
         Client::with_connect(
@@ -121,7 +140,7 @@ impl EmbeddedNode {
     }
 
     /// Starts the node again whenever it has exited.
-    pub(crate) async fn keep_running(&self) -> Infallible {
+    pub async fn keep_running(&self) -> Infallible {
         loop {
             sleep(RESTART_INTERVAL).await;
             if !self.is_running() {

@@ -18,7 +18,7 @@ use sd_notify::NotifyState;
 use tokio::time::sleep;
 
 use super::lineage::Lineage;
-use super::{EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
+use super::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
 use crate::linux::End;
 use crate::local_node::Home;
 use crate::note::Notes;
@@ -57,8 +57,9 @@ impl<'a> Session<'a> {
             .flatten()
             .try_for_each(|path| check_outside(state, path))?;
         let standby = config.settings.standby;
+        let coupling = if standby { Coupling::Fenced } else { Coupling::Loose };
         let node =
-            EmbeddedNode::writing(store, args, Some(&dir), config.lease.unwrap_or(LEASE_DEFAULT), standby).await?;
+            EmbeddedNode::writing(store, args, Some(&dir), config.lease.unwrap_or(LEASE_DEFAULT), coupling).await?;
         let options = TakeOptions { standby, ..args.take_options(state.kind().unwrap_or(Kind::File)) };
         Ok(Self { node, is_behind: Arc::default(), options, config, state, notes })
     }

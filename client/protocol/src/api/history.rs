@@ -137,3 +137,12 @@ pub struct ReleaseHistory {
     /// Time for which the node retries.
     pub wait: Duration,
 }
+
+/// The histories in a store, as `cairnd` lists them for `cairn`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredNames {
+    /// The names that have a version.
+    pub saved: Vec<Name>,
+    /// The names that were removed.
+    pub removed: Vec<Name>,
+}

@@ -30,6 +30,7 @@ use clap_complete::Shell;
 use crate::commands::access::args::{AccessCommand, KeyCommand};
 use crate::commands::apps::AppsArgs;
 use crate::commands::cluster::ClusterCommand;
+use crate::commands::embed::EmbedArgs;
 use crate::commands::global::args::GlobalCommand;
 use crate::commands::nodes::args::NodeCommand;
 use crate::commands::orders::args::{MaintenanceArgs, MoveArgs, PlaceArgs, RetainArgs, RollbackArgs};
@@ -156,6 +157,9 @@ pub(crate) enum Command {
     /// Write a snapshot of an SQLite database.
     #[command(hide = true)]
     Database(DatabaseArgs),
+    /// Run a node with a bucket for the Python package.
+    #[command(hide = true)]
+    Embed(Box<EmbedArgs>),
     /// Run the commands that the Python package sends.
     #[command(hide = true)]
     Serve {

@@ -11,6 +11,7 @@ pub(crate) mod apps;
 pub(crate) mod bucket;
 pub(crate) mod cluster;
 pub(crate) mod completions;
+pub(crate) mod embed;
 pub(crate) mod global;
 pub(crate) mod man;
 pub(crate) mod nodes;

@@ -35,7 +35,9 @@ use crate::commands::recovery::{meta, recover};
 use crate::commands::save::node::NodeCache;
 use crate::commands::save::spool;
 use crate::commands::segments::{follow, load, ls, pin, rm, show, watch};
-use crate::commands::{access, apps, bucket, cluster, completions, global, man, nodes, orders, recovery, save};
+use crate::commands::{
+    access, apps, bucket, cluster, completions, embed, global, man, nodes, orders, recovery, save,
+};
 
 /// Time that blocking tasks get to clean up after an interruption.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,7 +121,9 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
             }
     );
     let handles_signals = match args.command {
-        Command::Bench { .. } | Command::Run(_) | Command::Attend(_) | Command::Supervise(_) => true,
+        Command::Bench { .. } | Command::Run(_) | Command::Attend(_) | Command::Supervise(_) | Command::Embed(_) => {
+            true
+        }
         #[cfg(feature = "kubernetes")]
         Command::Kubernetes { command: KubernetesCommand::Driver(_) | KubernetesCommand::Volume(_) } => true,
         _ => false,
@@ -212,6 +216,7 @@ async fn run_command(
         Command::Run(args) => cairn_client_service::run_agent(&globals, *args).await,
         Command::Service { command } => cairn_client_service::run(&globals, command, output).await,
         Command::Supervise(args) => Box::pin(cairn_client_service::supervise(args, output)).await,
+        Command::Embed(args) => Box::pin(embed::run(&globals, *args, output)).await,
         Command::Apps(args) => apps::run(&client, args, output).await,
         Command::Attend(args) => cairn_client_host::attend(&globals, *args).await,
         Command::Order(args) => cairn_client_host::order(&globals, args, output).await,

@@ -95,12 +95,12 @@ impl Save {
         })
     }
 
-    /// Returns `saved`. With `--ack global`, first makes sure that the version is published in global storage.
+    /// Returns `saved`. With `--ack global` or on a mirrored node, first makes sure that the version is published in global storage.
     ///
     /// # Errors
     /// The version is committed but not published. A retry of the same request may still succeed.
     pub(super) async fn archived(&self, saved: Saved) -> Result<Saved, Error> {
-        if self.request.ack != Ack::Global {
+        if self.request.ack != Ack::Global && !self.core.histories.as_ref().is_some_and(|it| it.setup.is_mirrored()) {
             return Ok(saved);
         }
         let Self { core, request, meter, .. } = self;

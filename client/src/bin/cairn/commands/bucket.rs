@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_client_files::folder_of;
-use cairn_client_host::bucket::{EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
+use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
 use cairn_client_protocol::api::Error;
 use cairn_client_protocol::api::history::{TakeOptions, Taken, Which};
 use cairn_client_requests::connection::Client;
@@ -39,7 +39,8 @@ pub(crate) async fn save(
     output: &Output,
 ) -> Result<u8, Report> {
     let node =
-        EmbeddedNode::writing(store, &args.bucket, args.bucket.node_dir.as_deref(), LEASE_DEFAULT, false).await?;
+        EmbeddedNode::writing(store, &args.bucket, args.bucket.node_dir.as_deref(), LEASE_DEFAULT, Coupling::Loose)
+            .await?;
     let client = node.client(globals.timeout());
     let name = args.name.clone();
     let options = args.bucket.take_options(if args.file.is_dir() { Kind::Tree } else { Kind::File });
@@ -102,7 +103,7 @@ pub(crate) async fn rollback(
     mut args: RollbackArgs,
     output: &Output,
 ) -> Result<u8, Report> {
-    let node = EmbeddedNode::writing(store, &ToArgs::default(), None, LEASE_DEFAULT, false).await?;
+    let node = EmbeddedNode::writing(store, &ToArgs::default(), None, LEASE_DEFAULT, Coupling::Loose).await?;
     let client = node.client(globals.timeout());
     let options =
         TakeOptions { roll_back_to: Some(take_choice(&mut args.which)), replace: true, ..TakeOptions::default() };

@@ -27,6 +27,9 @@ pub(crate) struct EmbeddedArgs {
     /// Replace the head for each renewal of an agent's lease.
     #[arg(long)]
     pub(crate) fenced: bool,
+    /// Acknowledge only uploaded saves, and delete the histories of removed names.
+    #[arg(long, conflicts_with = "fenced")]
+    pub(crate) mirrored: bool,
     /// Set a configuration key.
     #[arg(long)]
     pub(crate) set: Vec<String>,
@@ -57,6 +60,8 @@ pub(crate) enum HistoryCommand {
         /// Names of the segments.
         names: Vec<Name>,
     },
+    /// Print one line of JSON: the names that have a version and the removed ones, or an error.
+    Names(StoreArgs),
     /// Print a new key.
     Key {
         /// Put it at the start of this key file instead.

@@ -52,7 +52,10 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
     // The variables of this machine's own node must not apply.
     let mut config = Config::parse(SETTINGS, &dir.join("cairnd.toml"), &flags, [])?;
-    let embedded = |lease| HistoryRole::Embedded { lease: Duration::from_millis(lease), is_fenced: args.fenced };
+    let embedded = |lease| match Duration::from_millis(lease) {
+        lease if args.mirrored => HistoryRole::Mirrored { lease },
+        lease => HistoryRole::Embedded { lease, is_fenced: args.fenced },
+    };
     config.history.iter_mut().for_each(|history| history.role = args.lease_ms.map_or(HistoryRole::Reader, embedded));
     bind_to_store(dir, url.split('?').next().unwrap_or(&url).trim_end_matches('/'))?;
     if args.fenced {

@@ -1,6 +1,7 @@
 //! `cairn history --from`, `cairn global verify` and `cairn global key`. They need no node.
 
 mod key;
+mod names;
 mod store;
 
 use std::time::Duration;
@@ -27,6 +28,11 @@ pub(crate) fn run(command: HistoryCommand, format: Format) -> Result<u8, Failure
         }
         HistoryCommand::Verify { store, repair, names } => {
             small_runtime()?.block_on(verify(&store, names, repair, format))
+        }
+        HistoryCommand::Names(store) => {
+            let (host, secrets) = store.open()?;
+            output::line(&serde_json::json!(small_runtime()?.block_on(names::list(host, secrets))).to_string());
+            Ok(0)
         }
         HistoryCommand::Key { rotate: Some(file) } => key::rotate(&file).map(|()| 0),
         HistoryCommand::Key { rotate: None } => key::print().map(|()| 0),
