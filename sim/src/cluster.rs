@@ -46,6 +46,8 @@ pub struct Cluster {
     pub oracle: Rc<RefCell<Oracle>>,
     /// The object store behind global storage, for the machines that are configured with it.
     pub objects: Store,
+    /// The other clusters on that store.
+    pub rivals: Rc<[Cluster]>,
     /// The cluster's configuration.
     pub spec: Rc<Spec>,
     /// The scenario's random number generator.
@@ -60,13 +62,23 @@ impl Cluster {
     pub(crate) fn new(
         machines: Vec<Rc<Machine>>,
         control: Rc<Control>,
-        oracle: Rc<RefCell<Oracle>>,
         objects: Store,
         rng: SplitMix,
         spec: Rc<Spec>,
     ) -> Self {
         let (machines, pace, rng) = (machines.into(), spec.pace, Rc::new(rng));
-        Self { machines, control, oracle, objects, spec, rng, promises: Rc::default(), key: Rc::default(), pace }
+        Self {
+            machines,
+            control,
+            oracle: Rc::default(),
+            rivals: Rc::default(),
+            objects,
+            spec,
+            rng,
+            promises: Rc::default(),
+            key: Rc::default(),
+            pace,
+        }
     }
 
     /// Returns all machines.

@@ -41,6 +41,7 @@ mod repair;
 mod reply_shares;
 mod restore_from_global;
 mod retried_claim;
+mod rivals;
 mod save_load;
 mod scrub;
 mod series;
@@ -105,6 +106,7 @@ pub static ALL: &[Play] = &[
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
     play!(histories, histories::spec()),
+    play!(rivals, Spec { rivals: 2, ..histories::spec() }),
     play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),
     play!(reply_shares, Spec { executors: 1, ..Spec::default() }),
     play!(busy_holder, Spec { executors: 2, step: Duration::from_millis(5), ..Spec::default() }),

@@ -11,7 +11,6 @@ mod course;
 mod machine;
 mod oracle;
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -43,6 +42,8 @@ pub struct Spec {
     pub storage: usize,
     /// Number of executors, counted from the last, that are initially off and have not joined.
     pub late: usize,
+    /// Number of further clusters on the same object store, named `r1`, `r2`, …. Each is one embedded node.
+    pub rivals: usize,
     /// Number of zones. 0 gives each machine its own zone.
     pub zones: usize,
     /// The machines that are configured with global storage.
@@ -131,6 +132,7 @@ impl Default for Spec {
             executors: 3,
             storage: 0,
             late: 0,
+            rivals: 0,
             zones: 0,
             tiered: Tiered::Nobody,
             limits: Limits { reserve: 1 << 20, log_part_bytes: 8 << 10, ..Limits::default() },
@@ -181,7 +183,8 @@ pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::
     let spec = Rc::new(spec);
     let (machines, objects) = (machines(&spec, seed), Store::new(seed));
     let seeds: Rc<[String]> = machines.iter().map(|machine| machine.rpc()).collect();
-    for machine in &machines {
+    let rivals = Vec::from_iter((1..=spec.rivals).map(|nth| Rc::new(Machine::rival(nth, &spec, seed))));
+    for machine in machines.iter().chain(&rivals) {
         let (here, spec, seeds, trace) = (machine.clone(), spec.clone(), seeds.clone(), trace.clone());
         let objects = objects.clone();
         sim.host(machine.name.as_str(), move || {
@@ -204,10 +207,13 @@ pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::
             }
         });
     }
-    let (control, oracle) = (Rc::new(Control::default()), Rc::new(RefCell::new(Oracle::default())));
-    let rng = SplitMix::of(seed, "scenario", 0);
-    let cluster = Cluster::new(machines.clone(), control.clone(), oracle.clone(), objects.clone(), rng, spec.clone());
-    let scenario = scenario(cluster);
+    let control = Rc::new(Control::default());
+    let cluster_of = |machines, nth| {
+        Cluster::new(machines, control.clone(), objects.clone(), SplitMix::of(seed, "scenario", nth), spec.clone())
+    };
+    let mut cluster = cluster_of(machines.clone(), 0);
+    cluster.rivals = rivals.iter().zip(1..).map(|(machine, nth)| cluster_of(vec![machine.clone()], nth)).collect();
+    let scenario = scenario(cluster.clone());
     let client_trace = trace.clone();
     sim.client(CLIENTS, async move {
         client_trace.here(CLIENTS);
@@ -216,14 +222,20 @@ pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::
     });
 
     let power = SplitMix::of(seed, "power", 0);
-    let world = World { machines, objects, power, latency: spec.latency_ms_max, applications: spec.applications };
+    let world = World {
+        machines: [machines, rivals].concat(),
+        objects,
+        power,
+        latency: spec.latency_ms_max,
+        applications: spec.applications,
+    };
     loop {
         trace.set_now(sim.elapsed());
         let finished = sim.step().map_err(|e| anyhow!("{e:#}"))?;
-        oracle
-            .borrow_mut()
-            .check(&world.machines, &world.objects, sim.elapsed())
-            .with_context(|| format!("after {:?}", sim.elapsed()))?;
+        for each in [&cluster].into_iter().chain(cluster.rivals.iter()) {
+            let checked = each.oracle.borrow_mut().check(each.machines(), &world.objects, sim.elapsed());
+            checked.with_context(|| format!("after {:?}", sim.elapsed()))?;
+        }
         world.switch_off_stopped(&mut sim)?;
         if finished {
             return Ok(sim.elapsed());

@@ -83,6 +83,11 @@ fn history_follows_its_owner_through_faults_and_yields_to_another_cluster() {
 }
 
 #[test]
+fn clusters_on_one_faulty_bucket_never_mix_their_histories() {
+    play("rivals");
+}
+
+#[test]
 fn uploads_continue_between_scans_and_the_sweep_is_concurrent() {
     play("many_objects");
 }

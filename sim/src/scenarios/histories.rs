@@ -1,20 +1,18 @@
 //! A name changes its owner under each fault of the store. Its history gets every acknowledged version and no wrong
-//! byte. Once another cluster has taken the head, nothing more is acknowledged or added.
+//! byte.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cairn_client_protocol::api::{Code, Error, SaveRequest, Saved};
+use cairn_client_protocol::api::{Error, SaveRequest, Saved};
 use cairn_node::global::history::HistoryHost;
 use cairn_node::support::limits::Limits;
-use cairn_node_history::format::head::Terms;
 use cairn_node_history::format::secrets::Secrets;
-use cairn_node_history::{Choice, History, Restore, Writer};
+use cairn_node_history::{Choice, History, Restore};
 use cairn_store::archive::history::Layout;
 use cairn_store::digest::Digest;
-use cairn_store::id::ClusterId;
 use cairn_store::segment::{Ack, Version};
 use tokio::time::sleep;
 
@@ -26,7 +24,7 @@ use crate::rng::SplitMix;
 use crate::spawn::SimSpawn;
 use crate::world::{Spec, Tiered};
 
-const NAME: &str = "app/db";
+pub(super) const NAME: &str = "app/db";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const STATE_BYTES: usize = 20_000;
 /// Number of saves under each fault.
@@ -65,14 +63,6 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         while restore.next_block().await?.is_some() {}
         ensure!(program.saved.get(version) == Some(&restore.manifest().digest), "version {version} has other bytes");
     }
-
-    let found = history.head().await?.context("the history has no head")?;
-    let terms = Terms { cluster: ClusterId(cluster.new_request().0), ..found.head.terms.clone() };
-    let rival = Writer::take(&history, Some(found), terms).await?;
-    let refused = program.save(Ack::Global).await?;
-    ensure!(refused.as_ref().is_err_and(|error| error.code == Code::Conflict), "R26: {refused:?}");
-    ensure!(Some(rival.confirm().await?) == versions.last().map(|(version, _)| *version));
-    ensure!(history.versions().await? == versions, "R26: a superseded cluster has extended the history");
     Ok(())
 }
 
@@ -108,10 +98,10 @@ async fn until_uploaded(cluster: &Cluster) -> anyhow::Result<()> {
     until_reached(cluster).await
 }
 
-fn open_history(cluster: &Cluster) -> anyhow::Result<History> {
+pub(super) fn open_history(cluster: &Cluster) -> anyhow::Result<History> {
     let rng = || SplitMix::new(cluster.rng.below(u64::MAX));
     let host = HistoryHost {
-        objects: Arc::new(cluster.objects.open("rival")),
+        objects: Arc::new(cluster.objects.open("reader")),
         clock: Arc::new(SimClock::new(Default::default())),
         rng: Arc::new(rng()),
         spawn: Arc::new(SimSpawn::new(rng(), Default::default())),

@@ -32,6 +32,8 @@ use crate::spawn::SimSpawn;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most join attempts. Together they outlast any fault.
 const JOINS_MAX: u32 = 60;
+/// Lease of an embedded node on its heads.
+const HEAD_LEASE: Duration = Duration::from_secs(3);
 
 /// Runs the node until the machine loses power. `seeds` are the addresses through which it can join. If the node
 /// stops on its own, this only records the reason, and the world decides what happens next.
@@ -85,7 +87,11 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
         rpc: vec![profile.rpc.clone()],
         data: profile.data.clone(),
         http: None,
-        history: env.objects.clone().filter(|_| spec.limits.layout.has_histories()).map(history_setup),
+        history: env
+            .objects
+            .clone()
+            .filter(|_| spec.limits.layout.has_histories())
+            .map(|it| history_setup(machine, it)),
         profile,
         limits: spec.limits,
         raft: spec.raft,
@@ -101,12 +107,16 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
     Ok(node.run().await?)
 }
 
-fn history_setup(objects: Arc<dyn Objects>) -> HistorySetup {
+fn history_setup(machine: &Machine, objects: Arc<dyn Objects>) -> HistorySetup {
     let every = Duration::from_millis(500);
     HistorySetup {
         objects,
         secrets: Secrets::UNENCRYPTED,
-        role: HistoryRole::Member,
+        role: if machine.is_embedded {
+            HistoryRole::Embedded { lease: HEAD_LEASE, is_fenced: false }
+        } else {
+            HistoryRole::Member
+        },
         every,
         retain_within: None,
         retain_daily: None,

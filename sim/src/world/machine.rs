@@ -61,6 +61,7 @@ pub struct Machine {
     pub skew: Skew,
     /// Recorded outgoing traffic.
     pub sent: Recorder,
+    pub(super) is_embedded: bool,
     seed: u64,
     zone: String,
     capacity: u64,
@@ -116,6 +117,7 @@ impl Machine {
             log: LogStore::default(),
             skew: Skew::default(),
             sent: Recorder::default(),
+            is_embedded: false,
             seed,
             zone,
             capacity: spec.disk_bytes,
@@ -135,6 +137,14 @@ impl Machine {
             node: RefCell::default(),
             applications: watch::Sender::new(None),
         }
+    }
+
+    /// Returns a machine that is a cluster of its own.
+    pub(super) fn rival(nth: usize, spec: &Spec, seed: u64) -> Self {
+        let name = format!("r{nth}");
+        let machine =
+            Self::new(&name, Role::Executor, name.clone(), spec, SplitMix::of(seed, &name, 0).below(u64::MAX));
+        Self { is_embedded: true, founds: true.into(), tier: true.into(), ..machine }
     }
 
     /// Returns the `HOST:PORT` of the RPC service.
