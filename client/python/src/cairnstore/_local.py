@@ -6,14 +6,17 @@ whether a node runs there, however its parent has ended.
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import os
+from datetime import timedelta
 from pathlib import Path
 
+from ._bucket import BucketNode
 from ._client import Client
 from ._error import Error
-from ._input import to_directory
-from ._node import LOOPBACK, START_SECONDS_MAX, Node, address, polling
+from ._input import to_directory, to_seconds
+from ._node import LOOPBACK, Node, address, polling
 
 #: The nodes that this process has started, by their data directory.
 _started: dict[Path, Node] = {}
@@ -52,17 +55,41 @@ class LocalNode(Client):
         return f"<cairnstore node in {self._data_directory.parent} at {self.endpoint}>"
 
 
-def local(directory: str | os.PathLike[str]) -> LocalNode:
+def local(
+    directory: str | os.PathLike[str],
+    *,
+    to: str | os.PathLike[str] | None = None,
+    unencrypted: bool = False,
+    must_exist: bool = False,
+    retain_within: float | timedelta | str | None = None,
+    retain_daily: int | None = None,
+) -> LocalNode:
     """Starts a cluster of one node on loopback, with its data below `directory`, and returns a client for it.
 
     It sets `CAIRN_ENDPOINTS` and `CAIRN_KEY`, so this package and child processes use that node by default. The node
     ends with this process. If it already runs, even as the child of another process, the call only selects it.
+
+    Args:
+        to: The URL of a bucket, or a directory. The node begins with the newest version of each name there. A save
+            returns once the bucket has it, and `rm` deletes a name's whole history. `CAIRN_GLOBAL_KEY` has the key.
+        unencrypted: Use no key.
+        must_exist: Fail if the bucket has no name, as after a mistake in the URL.
+        retain_within: Keep each version in the bucket that is at most this many seconds older than the newest.
+            Default: as before, or 24 hours.
+        retain_daily: Also keep the last version of this number of days. Default: as before, or 7.
     """
-    node = Node(to_directory(directory) / "cairn-node")
+    within = None if retain_within is None else f"{round(to_seconds(retain_within) * 1000)}ms"
+    flags: dict[str, object] = {
+        "unencrypted": unencrypted,
+        "must_exist": must_exist,
+        "retain_within": within,
+        "retain_daily": retain_daily,
+    }
+    node = _node_in(to_directory(directory), to, flags)
     try:
         node.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         hint = f"see {node.log}, or end the process that has started it"
-        for _ in polling(START_SECONDS_MAX, f"the node in {directory} has not replied", hint):
+        for _ in polling(node.start_seconds_max, f"the node in {directory} has not replied", hint):
             if _try_to_start(node) or node.is_ready():
                 break
     except OSError as error:
@@ -78,6 +105,22 @@ def local(directory: str | os.PathLike[str]) -> LocalNode:
     return client
 
 
+def _node_in(directory: Path, to: str | os.PathLike[str] | None, flags: dict[str, object]) -> Node:
+    """Returns the node of a directory. One of the other kind would lack its names, so a job would begin again."""
+    plain, mirrored = directory / "cairn-node", directory / "cairn-bucket"
+    if to is None:
+        if given := [flag for flag, value in flags.items() if value is not None and value is not False]:
+            raise TypeError(f"{given[0]} needs the argument `to`")
+        if os.path.exists(mirrored / "node"):
+            raise Error("invalid", f"the node in {directory} saves to a bucket", "pass its URL as `to`")
+        return Node(plain)
+    if os.path.exists(plain):
+        raise Error("invalid", f"{directory} has a node without a bucket", "choose a new directory")
+    # `cairn` refuses a single word, which may be meant as the name of a bucket.
+    is_path = not isinstance(to, str) or ("/" in to and "://" not in to)
+    return BucketNode(mirrored, os.path.realpath(os.path.expanduser(to)) if is_path else os.fspath(to), flags)
+
+
 def _try_to_start(node: Node) -> bool:
     """Starts the node and returns true, unless it is running or starting."""
     with (node.directory / "local.lock").open("ab") as lock:
@@ -89,8 +132,7 @@ def _try_to_start(node: Node) -> bool:
         _stop(node.directory)
         _started[node.directory] = node
         try:
-            node.configure("local", LOOPBACK, {})
-            node.create_cluster()
+            node.prepare_alone()
             node.start(inherited=[lock.fileno()])
         except BaseException:
             _stop(node.directory)
@@ -101,6 +143,14 @@ def _try_to_start(node: Node) -> bool:
 def _stop(directory: Path) -> None:
     if node := _started.pop(directory, None):
         node.stop()
+
+
+@atexit.register
+def _release_buckets() -> None:
+    """Waits for the releases, which the end of a container would interrupt."""
+    for directory, node in list(_started.items()):
+        if isinstance(node, BucketNode):
+            _stop(directory)
 
 
 def _export() -> None:

@@ -47,6 +47,8 @@ class Node:
     Its process, and those of its commands, do not receive the signals in `blocked`.
     """
 
+    start_seconds_max: float = START_SECONDS_MAX
+
     def __init__(self, directory: Path, blocked: Sequence[signal.Signals] = ()) -> None:
         self.directory = directory
         self.key = directory / "operator.key"
@@ -76,6 +78,11 @@ class Node:
         if not (self.directory / "node.toml").exists():
             self._run("cairnd", ["init", f"--config={self._configuration}"], self.key)
 
+    def prepare_alone(self) -> None:
+        """Prepares a cluster of one node on loopback."""
+        self.configure("local", LOOPBACK, {})
+        self.create_cluster()
+
     def join(self, seed: str, key: Path) -> None:
         self._run("cairnd", ["join", f"--config={self._configuration}", f"--seed={seed}"], key)
 
@@ -83,7 +90,7 @@ class Node:
         """Starts the process, which inherits these descriptors, and waits until it serves requests."""
         self._started = Future()
         threading.Thread(target=self._host, args=(self._started, inherited), name="cairnd", daemon=True).start()
-        for _ in polling(START_SECONDS_MAX, "the node has not started", f"see {self.log}"):
+        for _ in polling(self.start_seconds_max, "the node has not started", f"see {self.log}"):
             self.check()
             if self.is_ready():
                 return
@@ -105,19 +112,29 @@ class Node:
     def stop(self) -> None:
         """Kills the process, if this process has started it. Everything that it has acknowledged is durable."""
         if self._started and self._parent == os.getpid() and not self._started.exception():
-            self._started.result().kill()
-            self._started.result().wait()
+            self._end(self._started.result())
 
     def cairn(self, *arguments: str) -> list[Any]:
         """Runs `cairn` as the operator of this node, and returns its documents. The key file has the endpoint."""
         return self._run("cairn", arguments, self.key)
 
+    def _end(self, process: subprocess.Popen[bytes]) -> None:
+        process.kill()
+        process.wait()
+
+    def _command(self) -> list[str]:
+        return ["cairnd", "start", f"--config={self._configuration}", f"--die-with-parent={os.getpid()}"]
+
+    def _variables(self) -> dict[str, str]:
+        # The caller's variables describe another node, and would override the configuration.
+        return {k: v for k, v in os.environ.items() if not k.startswith("CAIRN_") or k == "CAIRN_RUNTIME_DIR"}
+
     def _host(self, started: Future[subprocess.Popen[bytes]], inherited: Sequence[int]) -> None:
         # The kernel kills the node when the thread that started it ends, so this thread waits for the node.
-        arguments = ["start", f"--config={self._configuration}", f"--die-with-parent={os.getpid()}"]
+        program, *arguments = self._command()
         try:
             with self.log.open("wb") as log:
-                process = self._spawn("cairnd", arguments, self.key, log.fileno(), inherited)
+                process = self._spawn(program, arguments, self.key, log.fileno(), inherited)
         except Exception as error:
             started.set_exception(error)
         else:
@@ -147,8 +164,6 @@ class Node:
     def _spawn(
         self, program: str, arguments: Sequence[str], key: Path, output: int, inherited: Sequence[int] = ()
     ) -> subprocess.Popen[bytes]:
-        # The caller's variables describe another node, and would override the configuration.
-        kept = {k: v for k, v in os.environ.items() if not k.startswith("CAIRN_") or k == "CAIRN_RUNTIME_DIR"}
         try:
             with _blocking(self._blocked):
                 return subprocess.Popen(
@@ -156,7 +171,7 @@ class Node:
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
-                    env={**kept, "CAIRN_KEY": str(key)},
+                    env={**self._variables(), "CAIRN_KEY": str(key)},
                     pass_fds=inherited,
                     start_new_session=True,
                 )
