@@ -175,6 +175,10 @@ impl Histories {
         self.env.timeout(SHORT_TIMEOUT, work).await.unwrap_or_else(silent)
     }
 
+    pub(crate) fn boot(&self) -> Option<String> {
+        self.env.boot_id.map(|id| id.to_string())
+    }
+
     pub(crate) fn deadline(&self) -> Duration {
         self.env.clock.now() + SHORT_TIMEOUT
     }

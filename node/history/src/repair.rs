@@ -42,7 +42,7 @@ pub async fn repair_head(history: &History) -> Result<Option<Version>, Error> {
         ends,
         path,
         pins: [].into(),
-        terms: Terms { cluster, segment, epoch, retention: RETENTION, hold: Hold::Released },
+        terms: Terms { cluster, segment, epoch, retention: RETENTION, hold: Hold::Released, boot: None },
     };
     history.replace_head(&head, tag.as_ref()).await?.ok_or(Error::Taken)?;
     Ok(Some(version))

@@ -91,6 +91,13 @@ impl Tip {
         newest.segment == segment.id && newest.epoch <= segment.epoch && self.version <= last
     }
 
+    /// Returns the lease of another boot, for which even the head's own cluster has to wait.
+    pub fn lease_of_other_boot(&self, own: Option<&str>) -> Option<Duration> {
+        let terms = &self.head()?.terms;
+        let Hold::LeaseMs(lease) = terms.hold else { return None };
+        (Some(terms.boot.as_deref()?) != own).then_some(Duration::from_millis(lease))
+    }
+
     /// Returns the condition for the cluster of `state`, which has `segment` under the history's name.
     pub fn admission(&self, state: &State, segment: Option<&Segment>) -> Admission {
         let Some(Head { writer, terms, .. }) = self.head() else { return Admission::Free };

@@ -61,6 +61,10 @@ impl HistorySetup {
         }
     }
 
+    pub(crate) fn is_fenced(&self) -> bool {
+        matches!(self.role, HistoryRole::Embedded { is_fenced: true, .. })
+    }
+
     pub(crate) fn is_mirrored(&self) -> bool {
         matches!(self.role, HistoryRole::Mirrored { .. })
     }

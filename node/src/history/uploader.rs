@@ -83,6 +83,7 @@ impl Uploader {
             epoch: self.segment_in(state)?.epoch.max(tip.epoch()),
             retention: node.setup.retention(tip.head().map(|head| head.terms.retention)),
             hold: node.setup.hold(),
+            boot: node.boot().filter(|_| node.setup.is_fenced()),
         };
         let number = tip.head().map_or(0, |head| head.writer).saturating_add(1);
         let cursor = Cursor { tier: node.tier()?, writer: number, version: tip.version, state: CursorState::Writing };
@@ -234,6 +235,9 @@ impl Uploader {
         let (tip, state) = self.node.read_tip(&self.name).await?;
         let segment = Some(self.segment_in(&state)?);
         if tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
+            if tip.lease_of_other_boot(self.node.boot().as_deref()).is_some() {
+                return Err(Error::unavailable("the lease from before this machine's boot has not ended"));
+            }
             return self.take(&tip, &state).await;
         }
         let from = state.cursors.get(&self.segment).copied();

@@ -103,8 +103,7 @@ impl Service {
 
     /// Replaces the head before a lease is granted or renewed, if that lease has to fence other machines (R5).
     pub(super) async fn renew_head(&self, name: &Name) -> Result<(), Error> {
-        let is_fenced = |it: &&Arc<Histories>| matches!(it.setup.role, HistoryRole::Embedded { is_fenced: true, .. });
-        let Some(histories) = self.core.histories.as_ref().filter(is_fenced) else { return Ok(()) };
+        let Some(histories) = self.core.histories.as_ref().filter(|it| it.setup.is_fenced()) else { return Ok(()) };
         histories.read_state().await?;
         let uploader = histories.uploader(&*self.segment(name)?);
         uploader.renew().boxed().await

@@ -6,6 +6,7 @@ mod machines;
 mod server;
 
 use std::fs;
+use std::process::Command;
 
 use cairn_tests::Run;
 use cairn_tests::agent::Agent;
@@ -18,11 +19,15 @@ const PROGRAM: &str =
 
 /// Starts an agent that saves only on request.
 fn start(bucket: &Bucket, machine: &str, flags: &str) -> Agent {
+    Agent::start(run_command(bucket, machine, flags))
+}
+
+fn run_command(bucket: &Bucket, machine: &str, flags: &str) -> Command {
     bucket.folder(machine);
     let mut run = bucket
         .command(&format!("run app --state {machine}/state --to URL --every never --lease 6s {flags} -- sh -c"));
     run.arg(PROGRAM);
-    Agent::start(run)
+    run
 }
 
 /// Starts an agent, and checks the state with which its program begins.

@@ -28,6 +28,7 @@ pub(super) fn terms(retention: Retention) -> Terms {
         epoch: Epoch(1),
         retention,
         hold: Default::default(),
+        boot: None,
     }
 }
 

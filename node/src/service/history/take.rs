@@ -53,7 +53,9 @@ impl Take<'_> {
         if options.only_import && (is_empty || segment.is_some_and(has_had_owner)) {
             return Ok(Taking::Done(None));
         }
-        if let Some(leased) = self.check_holder(tip, tip.admission(state, segment)).await? {
+        let lease = tip.lease_of_other_boot(self.histories.boot().as_deref());
+        let admission = lease.map_or_else(|| tip.admission(state, segment), Admission::AfterLease);
+        if let Some(leased) = self.check_holder(tip, admission).await? {
             return Ok(leased);
         }
         let mut imported = None;

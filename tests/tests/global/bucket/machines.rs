@@ -5,6 +5,7 @@ use std::process::Command;
 
 use cairn_tests::agent::{Agent, is_gone, process, until_gone};
 use cairn_tests::bucket::Bucket;
+use cairn_tests::confined::{Namespace, wrapped};
 use cairn_tests::wait::until;
 use cairn_tests::{Run, files};
 use rustix::process::{Pid, Signal, kill_process};
@@ -175,13 +176,20 @@ fn rollback_waits_for_the_agent_and_replaces_the_files_of_its_crash() {
 
 #[test]
 fn clone_of_a_disk_stands_by_for_the_lease_of_its_original() {
+    // On the same network, the node would notice its twin.
+    const ALONE: &str = r#"ip link set lo up && cd "$0" && exec "$@""#;
     let bucket = Bucket::in_directory();
-    super::save(&bucket, "one", "");
+    let boot = "R=/proc/sys/kernel/random; cat $R/uuid > id; mount --bind id $R/boot_id";
+    let Some(other_boot) = Namespace::of_mounts(bucket.dir(), boot) else { return };
+    save(&bucket, "one", "");
     let original = resume(&bucket, "a", "--standby", "one");
     // A temporary file may vanish during the copy.
-    std::process::Command::new("cp").args(["-a", "a", "b"]).current_dir(bucket.dir()).output().unwrap();
-    std::fs::write(bucket.dir().join("b/.state.cairn-node/boot"), "another kernel").unwrap();
-    let mut clone = super::start(&bucket, "b", "--standby");
+    Command::new("cp").args(["-a", "a", "b"]).current_dir(bucket.dir()).output().unwrap();
+    let run = wrapped(
+        &["unshare", "--net", "sh", "-c", ALONE, bucket.dir().to_str().unwrap()],
+        &super::run_command(&bucket, "b", "--standby"),
+    );
+    let mut clone = Agent::start(other_boot.enter(&run));
     clone.until("standing_by");
     write(&bucket, "a", "two");
     stop(original).expect(0);

@@ -7,7 +7,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_client_files::tree;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node::config::Config;
 use cairn_node::history::HistoryRole;
@@ -21,8 +20,6 @@ use crate::output;
 
 /// The file in the data directory that names the node's store.
 const URL_FILE: &str = "url";
-/// The file with the id of the boot in which the node last ran.
-const BOOT_FILE: &str = "boot";
 /// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
 const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
@@ -58,9 +55,6 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     };
     config.history.iter_mut().for_each(|history| history.role = args.lease_ms.map_or(HistoryRole::Reader, embedded));
     bind_to_store(dir, url.split('?').next().unwrap_or(&url).trim_end_matches('/'))?;
-    if args.fenced {
-        forget_other_boot(dir)?;
-    }
     if identity(dir)?.is_none() {
         init::found(&config, None)?;
     }
@@ -92,20 +86,6 @@ fn bind_to_store(dir: &Path, url: &str) -> Result<(), Failure> {
         None => return Ok(durable::write(&dir.join(URL_FILE), url)?),
     };
     Err(failure.exit(USAGE))
-}
-
-/// Deletes the node of another boot. This machine may be a clone, which must not take the lease of its running original.
-fn forget_other_boot(dir: &Path) -> Result<(), Failure> {
-    let boot = cairn_store::proc::read("sys/kernel/random/boot_id")?;
-    if durable::read(&dir.join(BOOT_FILE))?.is_some_and(|known| known.trim() != boot.trim()) {
-        for entry in dir.read_dir()? {
-            let path = entry?.path();
-            if ![URL_FILE, BOOT_FILE, "lost+found"].iter().any(|kept| path.ends_with(kept)) {
-                tree::remove(&path).map_err(Failure::io(format!("cannot remove {}", path.display())))?;
-            }
-        }
-    }
-    Ok(durable::write(&dir.join(BOOT_FILE), &boot)?)
 }
 
 fn for_parent(failure: &Failure) -> Error {
