@@ -43,7 +43,7 @@ pub use changes::{Parent, Snapshot};
 pub use error::Error;
 pub use history::{FOLDER, Found, History};
 pub use plan::Choice;
-pub use repair::repair_head;
+pub use repair::{Repaired, repair_head};
 pub use restore::Restore;
 pub use succession::{Admission, Tip};
 pub use verify::{Verified, verify};

@@ -11,6 +11,7 @@ use crate::download::Download;
 use crate::error::Error;
 use crate::format::flaw::Flaw;
 use crate::format::head::{Head, Hold, Terms};
+use crate::format::step::Step;
 use crate::history::History;
 use crate::plan::{Listing, Routes};
 
@@ -19,9 +20,20 @@ const WRITERS_SKIPPED: u32 = 1 << 20;
 /// The former rules are lost, so nothing expires for ten years, unless a writer sets new ones.
 const RETENTION: Retention =
     Retention { within: Some(Duration::from_secs(3650 * 24 * 3600)), hourly: 0, daily: 0, every: 0 };
+/// Maximum number of damaged objects that are skipped at the end of the history.
+const DAMAGED_MAX: usize = 64;
 
-/// Replaces a missing or damaged head, and returns its version. Returns `None` if the head needs no repair.
-pub async fn repair_head(history: &History) -> Result<Option<Version>, Error> {
+/// The result of [`repair_head`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct Repaired {
+    /// The version at which the history now ends.
+    pub version: Version,
+    /// The newest version that has an object. It is a later one if further objects are lost.
+    pub newest: Version,
+}
+
+/// Replaces a missing or damaged head. Returns `None` if the head needs no repair.
+pub async fn repair_head(history: &History) -> Result<Option<Repaired>, Error> {
     // Reading the tag first protects a head that comes back meanwhile.
     let tag = history.read_sealed_head().await?.map(|(_, tag)| tag);
     match history.head().await {
@@ -29,13 +41,11 @@ pub async fn repair_head(history: &History) -> Result<Option<Version>, Error> {
         read => return read.map(|_| None),
     }
     let listing = history.list("").await?;
-    let ends = ends_of(&listing);
-    let (&last_writer, &version) = ends.last_key_value().ok_or_else(|| history.lost_head())?;
-    let path = Routes::new(listing.keys().filter(|step| Some(&step.to) <= ends.get(&step.writer))).path(version);
-    let broken = || Error::Broken { version, why: "an earlier object is missing too".into(), intact: None };
-    // This also proves that the caller has the history's key.
-    let (preface, _) = Download::open(history, *path.last().ok_or_else(broken)?, 0).await?;
-    let Manifest { cluster, segment, segment_epoch: epoch, .. } = preface.manifest;
+    let mut ends = ends_of(&listing);
+    let (&last_writer, &newest) = ends.last_key_value().ok_or_else(|| history.lost_head())?;
+    let live = listing.keys().filter(|step| Some(&step.to) <= ends.get(&step.writer)).copied().collect();
+    let (path, Manifest { cluster, segment, segment_epoch: epoch, version, .. }) = newest_path(history, live).await?;
+    ends.values_mut().for_each(|end| *end = version.min(*end));
     let head = Head {
         writer: last_writer.saturating_add(WRITERS_SKIPPED),
         token: String::new(),
@@ -45,7 +55,22 @@ pub async fn repair_head(history: &History) -> Result<Option<Version>, Error> {
         terms: Terms { cluster, segment, epoch, retention: RETENTION, hold: Hold::Released, boot: None },
     };
     history.replace_head(&head, tag.as_ref()).await?.ok_or(Error::Taken)?;
-    Ok(Some(version))
+    Ok(Some(Repaired { version, newest }))
+}
+
+/// Returns the newest path whose last object opens. That also proves that the caller has the history's key.
+async fn newest_path(history: &History, mut live: Vec<Step>) -> Result<(Vec<Step>, Manifest), Error> {
+    for _ in 0..DAMAGED_MAX {
+        let routes = Routes::new(&live);
+        let Some(last) = routes.ends().next_back() else { break };
+        match Download::open(history, last, 0).await {
+            Err(Error::Unreadable { flaw: Flaw::Missing | Flaw::Damaged(_), .. }) => {
+                live.retain(|step| *step != last)
+            }
+            opened => return Ok((routes.path(last.to), opened?.0.manifest)),
+        }
+    }
+    Err(Error::NoVersion)
 }
 
 /// Returns the last version of each writer. Its uploads beyond the version from which a later writer has continued are dead.

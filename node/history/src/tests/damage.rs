@@ -153,11 +153,13 @@ fn rebuilt_head_has_every_version_and_no_late_upload_of_a_former_writer() {
         let (head, time) = machine.store.shelf().objects.remove(&key).unwrap();
         machine.store.shelf().objects.extend(remains.map(|length| (key.clone(), (head.slice(..length), time))));
         assert!(repair(2).is_err());
-        assert_eq!(repair(1).unwrap(), Some(Version(41)));
+        assert_eq!(repair(1).unwrap().unwrap().version, Version(41));
         assert_eq!(machine.versions(), Vec::from_iter(1..=41));
         assert_eq!(machine.load(Choice::Number(Version(22))).unwrap().len(), 100_000);
         machine.assert_restorable();
     }
+    machine.store.shelf().objects.retain(|name, _| *name != key && !name.contains(&Step::prefix(3, Version(40))));
+    assert_eq!(repair(1).unwrap(), Some(crate::Repaired { version: Version(39), newest: Version(41) }));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
 use cairn_node::env::ObjectError;
 use cairn_node::history::explain;
-use cairn_node_history::{Error, History, Verified, repair_head};
+use cairn_node_history::{Error, History, Repaired, Verified, repair_head};
 use cairn_store::archive::key::MARK;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
@@ -63,7 +63,15 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: F
     let mut histories = Vec::new();
     for name in names {
         let history = History::new(host.clone(), secrets.clone(), &name);
-        if repair && let Some(version) = repair_head(&history).await.map_err(|error| explain(&name, error))? {
+        if repair
+            && let Some(Repaired { version, newest }) =
+                repair_head(&history).await.map_err(|error| explain(&name, error))?
+        {
+            if newest > version {
+                output::note(&format!(
+                    "warning: the versions after {version}, up to {newest}, lack objects and are dropped"
+                ));
+            }
             output::note(&format!(
                 "rebuilt the head of {name} at version {version}; set --retain-within and --retain-daily again"
             ));
