@@ -122,24 +122,22 @@ impl Histories {
         Ok(())
     }
 
-    /// Marks the history of a removed segment, so that no agent imports it again.
-    pub(crate) async fn mark_removed(&self, segment: &Segment) -> Result<(), Error> {
-        let history = self.history(&segment.name);
-        let is_own = |terms: &Terms| (terms.cluster, terms.segment) == (self.cluster.id(), segment.id);
-        let mark = async {
-            match history.head().await? {
-                Some(found) if is_own(&found.head.terms) && found.head.terms.hold != Hold::Removed => {
-                    let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
-                    Writer::take(&history, Some(found), terms).await.map(Some)
-                }
-                _ => Ok(None),
-            }
-        };
-        let failed = |error| explain(&segment.name, error);
-        match self.briefly(mark).await.map_err(failed)? {
-            Some(writer) if self.setup.is_mirrored() => writer.purge().await.map_err(failed),
-            _ => Ok(()),
+    /// Marks a history whose segment this cluster has removed, so that no agent imports it again. It can be repeated.
+    pub(crate) async fn mark_removed(&self, name: &Name) -> Result<(), Error> {
+        let _turn = self.turns.wait(name).await;
+        let history = self.history(name);
+        let failed = |error| explain(name, error);
+        let Some(found) = self.briefly(history.head()).await.map_err(failed)? else { return Ok(()) };
+        let Terms { cluster, segment, hold, .. } = found.head.terms;
+        let purges = self.setup.is_mirrored();
+        // The name may have been registered again.
+        let is_gone = cluster == self.cluster.id() && !self.read_state().await?.segments.contains_key(&segment);
+        if !is_gone || hold == Hold::Removed && !purges {
+            return Ok(());
         }
+        let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
+        let writer = self.briefly(Writer::take(&history, Some(found), terms)).await.map_err(failed)?;
+        if purges { writer.purge().await.map_err(failed) } else { Ok(()) }
     }
 
     /// Returns a segment's uploader, and starts it if necessary.

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 import cairnstore
-from cluster import fails, get, put
+from cluster import PACKAGE, fails, get, put
 
 
 @pytest.fixture
@@ -62,3 +63,27 @@ def test_wrong_place_or_key_gives_no_empty_node(tmp_path: Path, bucket: Path) ->
                 cairnstore.local(tmp_path / "a", to=other)
     with fails("denied"):
         cairnstore.local(tmp_path / "b", to=bucket, unencrypted=True)
+
+
+def test_new_machine_has_the_kept_versions_with_their_pins_and_labels(tmp_path: Path, bucket: Path) -> None:
+    with cairnstore.local(tmp_path / "a", to=bucket, retain_within=0, retain_daily=0) as first:
+        for step in range(1, 6):
+            put(first, "job", b"%d" % step, keep=2, pin=step < 3, labels={"step": step})
+        first.unpin("job", 1)
+        first.pin("job", 5)
+        expected = [(kept.version, kept.pinned, kept.labels) for kept in first.history("job")]
+    with cairnstore.local(tmp_path / "b", to=bucket) as second:
+        assert [(kept.version, kept.pinned, kept.labels) for kept in second.history("job")] == expected
+        assert get(second, "job", version=2) == b"2"
+
+
+def test_node_outlives_the_process_that_has_started_it(tmp_path: Path, bucket: Path) -> None:
+    code = "import sys, cairnstore; cairnstore.local(sys.argv[1], to=sys.argv[2]); print(flush=True); sys.stdin.read()"
+    command = [sys.executable, "-c", code, tmp_path, bucket]
+    with subprocess.Popen(command, cwd=PACKAGE / "src", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as first:
+        assert first.stdout.readline() == b"\n"
+        with cairnstore.local(tmp_path, to=bucket) as second:
+            first.kill()
+            first.wait()
+            put(second, "job", b"last")
+    assert cairn("load", "job", "--from", bucket, "--out", "-") == b"last"

@@ -144,7 +144,7 @@ pub(crate) fn kept(head: &Head, listing: &Listing, routes: &Routes) -> BTreeSet<
         committed.insert(step.to, step.time);
         stored.entry(step.to).and_modify(|first| *first = (*first).min(*stamp)).or_insert(*stamp);
     }
-    let mut kept = head.pins.clone();
+    let mut kept = &head.pins | &head.kept;
     kept.extend(head.path.last().map(|step| step.to));
     for times in [committed, stored] {
         let all = times.iter().rev().map(|(version, time)| (*version, *time));

@@ -52,6 +52,7 @@ pub async fn repair_head(history: &History) -> Result<Option<Repaired>, Error> {
         ends,
         path,
         pins: [].into(),
+        kept: [].into(),
         terms: Terms { cluster, segment, epoch, retention: RETENTION, hold: Hold::Released, boot: None },
     };
     history.replace_head(&head, tag.as_ref()).await?.ok_or(Error::Taken)?;

@@ -26,7 +26,7 @@ use crate::format::preface::Preface;
 use crate::format::secrets::Secret;
 use crate::format::step::{Step, end_of};
 use crate::history::{Found, History};
-use crate::plan::{self, Routes, Shortcut};
+use crate::plan::{self, Shortcut};
 use crate::upload::upload;
 use chain::Chain;
 use tenure::Tenure;
@@ -39,7 +39,7 @@ pub struct Writer {
     chain: Mutex<Chain>,
     /// The highest version that may be in the store, with its digest if that is known. An append holds this lock.
     highest: AsyncMutex<(Version, Option<Digest>)>,
-    /// Held by a compaction, a pin or a sweep. A sweep could delete a new span in favour of its failed first attempt.
+    /// Held by a compaction or a sweep. A sweep could delete a new span in favour of its failed first attempt.
     upkeep: AsyncMutex<()>,
 }
 
@@ -50,6 +50,7 @@ impl Writer {
             Some(Found { head, .. }) if head.terms.hold == Hold::Removed => {
                 head.ends.clear();
                 head.pins.clear();
+                head.kept.clear();
                 Vec::new()
             }
             Some(found) => history.newest_path(&found.head).await?,
@@ -120,21 +121,21 @@ impl Writer {
         self.write_head(|head| change(&mut head.terms)).await.map(drop)
     }
 
-    /// Keeps a version until it is unpinned. Refuses one that has expired, because a sweep may be deleting it.
-    pub async fn pin(&self, version: Version) -> Result<(), Error> {
-        let _upkeep = self.upkeep.lock().await;
-        let head = self.write_head(|_| {}).await?;
-        let listing = self.history.list("").await?;
-        let routes = Routes::new(&plan::live(&head, &listing));
-        if routes.last_step(version).is_none() || !plan::kept(&head, &listing, &routes).contains(&version) {
-            return Err(Error::NoVersion);
+    /// Sets the versions that do not expire, each with whether it is pinned. The next confirmation stores them.
+    ///
+    /// Only the newest version can be added, because a sweep may be deleting any other.
+    pub async fn keep(&self, versions: impl IntoIterator<Item = (Version, bool)>) {
+        let head = &mut self.tenure.lock().await.head;
+        let before = &std::mem::take(&mut head.pins) | &std::mem::take(&mut head.kept);
+        for (version, is_pinned) in versions {
+            if before.contains(&version) || version == self.newest() {
+                if is_pinned {
+                    head.pins.insert(version)
+                } else {
+                    head.kept.insert(version)
+                };
+            }
         }
-        self.write_head(|head| head.pins.extend([version])).await.map(drop)
-    }
-
-    /// Leaves a version to retention.
-    pub async fn unpin(&self, version: Version) -> Result<(), Error> {
-        self.write_head(|head| head.pins.retain(|pinned| *pinned != version)).await.map(drop)
     }
 
     /// Shortens the path to an uploaded version, if that is due. All data comes from the snapshot.
@@ -177,7 +178,7 @@ impl Writer {
     /// Deletes all versions of earlier writers. The head stays, because it fences them.
     pub async fn purge(self) -> Result<(), Error> {
         *self.chain() = Chain::new(Vec::new());
-        self.write_head(|head| (head.ends, head.pins) = Default::default()).await?;
+        self.write_head(|head| (head.ends, head.pins, head.kept) = Default::default()).await?;
         self.sweep().await.map(drop)
     }
 

@@ -1,5 +1,6 @@
-//! Downloads a version of a history into local storage, as the only version of a new segment.
+//! Downloads versions of a history into local storage, for a new segment.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use cairn_client_protocol::api::history::Which;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_node_history::{Choice, Error as Failed, Restore};
+use cairn_store::archive::history::Downloaded;
 use cairn_store::archive::manifest::Manifest;
 use cairn_store::digest::{BlockTable, TableBuilder};
 use cairn_store::disk::{Allocation, Toc};
@@ -15,6 +17,7 @@ use cairn_store::meta::Command;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Registration, Segment, Version, VersionRecord};
 use cairn_store::time::LogTime;
+use futures::future::join_all;
 
 use super::{Histories, HistoryRole, explain};
 use crate::support::jobs::Meter;
@@ -31,9 +34,19 @@ pub(crate) struct Wanted {
     pub(crate) after: Epoch,
     /// The number under which the bytes become a new version, for a rollback.
     pub(crate) renumbered: Option<Version>,
+    /// Further versions, with and without a pin.
+    pub(crate) pins: BTreeSet<Version>,
+    pub(crate) kept: BTreeSet<Version>,
 }
 
-/// Makes a durable copy. Returns the command that registers it, and the version's number in the history.
+/// A copy that is written, but not published yet.
+struct Written {
+    manifest: Manifest,
+    copy: CopyId,
+    table: BlockTable,
+}
+
+/// Makes durable copies. Returns the command that registers them, and the wanted version's number in the history.
 pub(crate) async fn download(
     node: &Histories,
     name: &Name,
@@ -45,43 +58,69 @@ pub(crate) async fn download(
         Which::Number(version) => Choice::Number(version),
         Which::At(time) => Choice::At(time),
     };
-    let restore = Restore::open(&node.history(name), choice).await.map_err(|error| explain(name, error))?;
-    let mut manifest = restore.manifest().clone();
-    let original = manifest.version;
+    let mut newest = fetch(node, name, choice, meter).await?;
+    let original = newest.manifest.version;
     if let Some(version) = wanted.renumbered {
-        manifest = Manifest {
-            version,
-            request: RequestId(node.env.uuid()),
-            created_ms: node.env.clock.wall().0,
-            ..manifest
+        let request = RequestId(node.env.uuid());
+        newest.manifest = Manifest { version, request, created_ms: node.env.clock.wall().0, ..newest.manifest };
+    }
+    let mut segment = Box::new(segment_of(node, name, &newest.manifest, wanted.after));
+    let mut all = vec![newest];
+    for &version in wanted.pins.union(&wanted.kept).filter(|version| **version < original) {
+        match fetch(node, name, Choice::Number(version), meter).await {
+            Ok(written) => all.push(written),
+            Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => {
+                tracing::error!(%name, %version, %error, "continuing without an earlier version");
+            }
+            Err(error) => {
+                join_all(all.iter().map(|written| node.storage.discard(written.copy))).await;
+                return Err(error);
+            }
+        }
+    }
+    // Receipts expire, so they are issued after the last download.
+    let mut versions = BTreeMap::new();
+    for Written { manifest, copy, table } in all {
+        let Manifest { version, digest, replicas, .. } = manifest;
+        let record = VersionRecord {
+            owner: node.cluster.me(),
+            wanted: if node.setup.role == HistoryRole::Member { replicas } else { 0 },
+            pinned: wanted.pins.contains(&version),
+            ..manifest.record()
         };
+        segment.versions.insert(version, Arc::new(record));
+        let toc = Toc {
+            cluster: node.cluster.id(),
+            node: node.cluster.me(),
+            copy,
+            segment: segment.id,
+            name: name.clone(),
+            version,
+            epoch: segment.epoch,
+            digest,
+            table,
+            until: node.cluster.commit_window(),
+        };
+        let receipt =
+            node.storage.publish(toc).await.map_err(|error| node.storage.storage_failed(&error, FREE_SPACE))?;
+        versions.insert(version, Downloaded { attributes: manifest.attributes, labels: manifest.labels, receipt });
     }
-    let segment = Box::new(segment_of(node, name, &manifest, wanted.after));
-    let Manifest { version, digest, attributes, .. } = manifest;
-    let copy = node.env.copy_id();
-    let written = write(node, name, restore, copy, meter).await;
-    if written.is_err() {
-        node.storage.discard(copy).await;
-    }
-    let toc = Toc {
-        cluster: node.cluster.id(),
-        node: node.cluster.me(),
-        copy,
-        segment: segment.id,
-        name: name.clone(),
-        version,
-        epoch: segment.epoch,
-        digest,
-        table: written?,
-        until: node.cluster.commit_window(),
-    };
-    let receipt = node.storage.publish(toc).await.map_err(|error| node.storage.storage_failed(&error, FREE_SPACE))?;
-    Ok((Command::Import { segment, attributes, receipt }, original))
+    Ok((Command::Import { segment, versions }, original))
 }
 
+async fn fetch(node: &Histories, name: &Name, choice: Choice, meter: &Meter) -> Result<Written, Error> {
+    let restore = Restore::open(&node.history(name), choice).await.map_err(|error| explain(name, error))?;
+    let manifest = restore.manifest().clone();
+    let copy = node.env.copy_id();
+    let table = write(node, name, restore, copy, meter).await;
+    if table.is_err() {
+        node.storage.discard(copy).await;
+    }
+    Ok(Written { manifest, copy, table: table? })
+}
+
+/// Returns the segment for its newest version, still without records.
 fn segment_of(node: &Histories, name: &Name, manifest: &Manifest, epoch: Epoch) -> Segment {
-    let wanted = if node.setup.role == HistoryRole::Member { manifest.replicas } else { 0 };
-    let record = VersionRecord { owner: node.cluster.me(), wanted, ..manifest.record() };
     let epoch = epoch.max(manifest.segment_epoch);
     Segment {
         id: SegmentId(node.env.uuid()),
@@ -90,8 +129,8 @@ fn segment_of(node: &Histories, name: &Name, manifest: &Manifest, epoch: Epoch) 
         owner: None,
         epoch,
         head: manifest.version,
-        modified: record.created,
-        versions: [(manifest.version, Arc::new(record))].into(),
+        modified: manifest.record().created,
+        versions: Default::default(),
         keep: manifest.keep,
         labels: manifest.labels.clone(),
         registered: Registration { request: manifest.request, at: LogTime::default(), epoch },

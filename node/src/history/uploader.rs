@@ -218,6 +218,9 @@ impl Uploader {
             node.cluster.request_verification(node.cluster.me(), source.manifest.object);
         }
         self.check(appended)?;
+        if node.setup.is_mirrored() {
+            writer.keep(Vec::from_iter(segment.versions.iter().map(|(version, it)| (*version, it.pinned)))).await;
+        }
         self.status().parent = Some(source);
         self.extended.notify_one();
         self.advance(&writer, CursorState::Writing).await
@@ -234,13 +237,18 @@ impl Uploader {
         }
         let (tip, state) = self.node.read_tip(&self.name).await?;
         let segment = Some(self.segment_in(&state)?);
-        if tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
+        let from = state.cursors.get(&self.segment).copied();
+        // A successor may have removed the name, which must not come back.
+        let is_removed = tip
+            .head()
+            .zip(from)
+            .is_some_and(|(head, from)| head.terms.hold == Hold::Removed && from.writer < head.writer);
+        if !is_removed && tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
             if tip.lease_of_other_boot(self.node.boot().as_deref()).is_some() {
                 return Err(Error::unavailable("the lease from before this machine's boot has not ended"));
             }
             return self.take(&tip, &state).await;
         }
-        let from = state.cursors.get(&self.segment).copied();
         let (writer, version) = from.map(|from| (from.writer, from.version)).unwrap_or_default();
         self.record(from, Cursor { tier: self.node.tier()?, writer, version, state: CursorState::Superseded })
             .await?;

@@ -54,7 +54,8 @@ impl Service {
         let begin = |meter: Arc<Meter>| async move {
             let import = async || {
                 histories.read_state().await?;
-                let wanted = Wanted { which, after: Epoch::default(), renumbered: None };
+                let wanted =
+                    Wanted { which, after: Epoch::default(), renumbered: None, pins: [].into(), kept: [].into() };
                 let (command, _) = download(&histories, &name, wanted, &meter).await?;
                 let reply = core.cluster.propose_and_see(command.by(caller.who()), histories.deadline()).await?;
                 answer(&core, &name, reply).map(drop)
@@ -122,15 +123,24 @@ impl Service {
             .hint(format!("continue it with `cairn global adopt {name}`, or choose another name")))
     }
 
-    /// Ends the history of a segment that was just removed.
-    pub(super) async fn end_history(&self, segment: &Segment) {
-        // The reply may be that of an earlier request, about an earlier segment of that name.
-        if let Some(histories) = &self.core.histories
-            && histories.read_state().await.is_ok_and(|state| !state.segments.contains_key(&segment.id))
-            && let Err(error) = histories.mark_removed(segment).boxed().await
-        {
-            tracing::warn!(name = %segment.name, %error, "a removed name keeps its history, which an agent would import");
+    /// Waits until the store has a change of a name's versions, if this node is mirrored.
+    pub(super) async fn mirror(&self, name: &Name, wait: Duration) -> Result<(), Error> {
+        let Some(histories) = self.core.histories.as_ref().filter(|it| it.setup.is_mirrored()) else { return Ok(()) };
+        let uploader = histories.uploader(&*self.segment(name)?);
+        retry(&self.core.env, wait, &|| uploader.flush().boxed()).await.map_err(Error::unknown)
+    }
+
+    /// Ends the history of a name that was just removed. Only a mirrored node waits for its store.
+    pub(super) async fn end_history(&self, name: &Name, wait: Duration) -> Result<(), Error> {
+        let Some(histories) = &self.core.histories else { return Ok(()) };
+        let mark = || histories.mark_removed(name).boxed();
+        if histories.setup.is_mirrored() {
+            return retry(&self.core.env, wait, &mark).await.map_err(Error::unknown);
         }
+        if let Err(error) = mark().await {
+            tracing::warn!(%name, %error, "a removed name keeps its history, which an agent would import");
+        }
+        Ok(())
     }
 
     fn histories(&self, serves: fn(HistoryRole) -> bool) -> Result<Arc<Histories>, Error> {

@@ -4,8 +4,21 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Attributes;
 use crate::id::TierId;
-use crate::segment::Version;
+use crate::segment::{Receipt, Version};
+use crate::steering::Labels;
+
+/// A version that a node has downloaded from its history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Downloaded {
+    /// Its attributes.
+    pub attributes: Option<Attributes>,
+    /// Its labels.
+    pub labels: Labels,
+    /// Its copy.
+    pub receipt: Receipt,
+}
 
 /// The form in which versions are uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

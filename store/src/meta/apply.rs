@@ -153,7 +153,7 @@ impl State {
             Command::Access(command) => self.change_access(command),
             Command::Steer(command) => self.steer(command, now),
             Command::Report { segment, node, report, .. } => self.report(*segment, *node, *report, now),
-            Command::Import { segment, attributes, receipt } => self.import(segment, attributes.as_ref(), *receipt),
+            Command::Import { segment, versions } => self.import(segment, versions),
             Command::MoveCursor { segment, from, to } => self.move_cursor(*segment, *from, *to),
             Command::Measured { node, bytes } => self.record_measured(*node, *bytes),
             Command::Uploading { segment, version, node, is_renewal } => {

@@ -20,7 +20,7 @@ pub use self::commit_log::{Fold, LogCommand};
 pub use self::steer::{Kept, RollBack, SteerCommand};
 use crate::access::{NodeKeys, Who};
 use crate::application::Report;
-use crate::archive::history::Cursor;
+use crate::archive::history::{Cursor, Downloaded};
 use crate::archive::{Archive, ObjectReceipt, Policy, Reach};
 use crate::attributes::Attributes;
 use crate::digest::Digest;
@@ -449,14 +449,12 @@ pub enum Command {
         /// The duration of a new lease.
         span: Duration,
     },
-    /// Registers a name with a version from its history, and without an owner (R26).
+    /// Registers a name with versions from its history, and without an owner (R26).
     Import {
         /// The segment, under a new id. It starts in the generation after its epoch.
         segment: Box<Segment>,
-        /// The attributes of the version.
-        attributes: Option<Attributes>,
-        /// The downloaded copy.
-        receipt: Receipt,
+        /// One entry for each of its versions.
+        versions: BTreeMap<Version, Downloaded>,
     },
     /// Records the progress of a segment's history, unless another member has done so first.
     MoveCursor {

@@ -1,20 +1,24 @@
-"""A node whose names are also in a bucket, for `local`. The command `cairn embed` runs it."""
+"""A node whose names are also in a bucket, for `local`. The command `cairn embed` runs it.
+
+Each user has a shared lock on one file, and the command ends when it can lock that file itself. The rank that has
+started the node can therefore exit while another one saves.
+"""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
-import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from ._error import Error
-from ._node import Node
+from ._node import Node, polling, try_lock
 from ._program import command
 
 #: Seconds that the command gets to release its histories.
-_STOP_SECONDS_MAX = 15
+_STOP_SECONDS_MAX = 30
 _KEY_VARIABLE = "CAIRN_GLOBAL_KEY"
 
 
@@ -30,10 +34,35 @@ class BucketNode(Node):
         self._url = url
         self._flags = flags
         self._port = 0
+        self._users = directory / "users.lock"
+        self._lock: int | None = None
 
     @property
     def port(self) -> int:
         return self._port
+
+    def attach(self) -> None:
+        # A file object would be closed before the last save of an exiting interpreter.
+        self._lock = os.open(self._users, os.O_RDWR | os.O_CREAT, 0o600)
+        fcntl.flock(self._lock, fcntl.LOCK_SH)
+
+    def detach(self) -> None:
+        """Also waits for the releases, if this was the last user."""
+        if self._lock is None:
+            return
+        os.close(self._lock)
+        self._lock = None
+        with suppress(FileNotFoundError), self._users.open("r+b") as users, self.lock.open("r+b") as running:
+            # Only other users allow a shared lock, but no exclusive one.
+            is_in_use = not try_lock(users, fcntl.LOCK_EX) and try_lock(users, fcntl.LOCK_SH)
+            users.close()
+            with suppress(Error):
+                for _ in polling(_STOP_SECONDS_MAX, "the node has not stopped", f"see {self.log}"):
+                    if is_in_use or try_lock(running, fcntl.LOCK_EX):
+                        return
+
+    def stop(self) -> None:
+        """Leaves the node to its other users."""
 
     def prepare_alone(self) -> None:
         self.log.unlink(missing_ok=True)
@@ -56,14 +85,8 @@ class BucketNode(Node):
         return None
 
     def _command(self) -> list[str]:
-        flags = {"to": self._url, "node_dir": self.key.parent, "parent": os.getpid(), **self._flags}
+        flags = {"to": self._url, "node_dir": self.key.parent, "users": self._users, **self._flags}
         return ["cairn", *command("embed", **flags)]
 
     def _variables(self) -> dict[str, str]:
         return {**super()._variables(), _KEY_VARIABLE: os.environ.get(_KEY_VARIABLE, "")}
-
-    def _end(self, process: subprocess.Popen[bytes]) -> None:
-        process.terminate()
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(_STOP_SECONDS_MAX)
-        super()._end(process)

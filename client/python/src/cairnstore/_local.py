@@ -6,7 +6,6 @@ whether a node runs there, however its parent has ended.
 
 from __future__ import annotations
 
-import atexit
 import fcntl
 import os
 from datetime import timedelta
@@ -16,12 +15,13 @@ from ._bucket import BucketNode
 from ._client import Client
 from ._error import Error
 from ._input import to_directory, to_seconds
-from ._node import LOOPBACK, Node, address, polling
+from ._node import LOOPBACK, Node, address, polling, try_lock
+from ._program import duration
 
 #: The nodes that this process has started, by their data directory.
 _started: dict[Path, Node] = {}
 #: The clients that were not closed, oldest first. The environment selects the node of the last one.
-_open: list[LocalNode] = []
+_open: dict[LocalNode, Node] = {}
 #: The variables that select each node. `None` has their values before the first call.
 _variables: dict[Path | None, dict[str, str | None]] = {}
 
@@ -39,7 +39,7 @@ class LocalNode(Client):
         """Restores the environment. The last client to close also stops the node, if this process has started it."""
         if self not in _open:
             return
-        _open.remove(self)
+        _open.pop(self).detach()
         _export()
         if all(other._data_directory != self._data_directory for other in _open):
             del _variables[self._data_directory]
@@ -70,15 +70,15 @@ def local(
     ends with this process. If it already runs, even as the child of another process, the call only selects it.
 
     Args:
-        to: The URL of a bucket, or a directory. The node begins with the newest version of each name there. A save
-            returns once the bucket has it, and `rm` deletes a name's whole history. `CAIRN_GLOBAL_KEY` has the key.
+        to: The URL of a bucket, or a directory. The node begins with the names there, and ends with its last user. A
+            save returns once the bucket has it, and `rm` deletes a whole history. `CAIRN_GLOBAL_KEY` has the key.
         unencrypted: Use no key.
         must_exist: Fail if the bucket has no name, as after a mistake in the URL.
         retain_within: Keep each version in the bucket that is at most this many seconds older than the newest.
             Default: as before, or 24 hours.
         retain_daily: Also keep the last version of this number of days. Default: as before, or 7.
     """
-    within = None if retain_within is None else f"{round(to_seconds(retain_within) * 1000)}ms"
+    within = None if retain_within is None else duration(to_seconds(retain_within))
     flags: dict[str, object] = {
         "unencrypted": unencrypted,
         "must_exist": must_exist,
@@ -87,11 +87,7 @@ def local(
     }
     node = _node_in(to_directory(directory), to, flags)
     try:
-        node.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        hint = f"see {node.log}, or end the process that has started it"
-        for _ in polling(node.start_seconds_max, f"the node in {directory} has not replied", hint):
-            if _try_to_start(node) or node.is_ready():
-                break
+        _connect(node)
     except OSError as error:
         hint = "choose a directory on a local disk that you can write to"
         raise Error("io", f"cannot run a node in {directory}: {error}", hint) from error
@@ -99,7 +95,7 @@ def local(
     own: dict[str, str | None] = {"CAIRN_ENDPOINTS": client.endpoint, "CAIRN_KEY": str(node.key)}
     if not _open:
         _variables[None] = {variable: os.environ.get(variable) for variable in own}
-    _open.append(client)
+    _open[client] = node
     _variables[node.directory] = own
     _export()
     return client
@@ -121,12 +117,24 @@ def _node_in(directory: Path, to: str | os.PathLike[str] | None, flags: dict[str
     return BucketNode(mirrored, os.path.realpath(os.path.expanduser(to)) if is_path else os.fspath(to), flags)
 
 
+def _connect(node: Node) -> None:
+    """Waits until the node serves requests, and starts it if necessary."""
+    node.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    hint = f"see {node.log}, or end the process that has started it"
+    try:
+        node.attach()
+        for _ in polling(node.start_seconds_max, f"the node in {node.directory.parent} has not replied", hint):
+            if _try_to_start(node) or node.is_ready():
+                return
+    except BaseException:
+        node.detach()
+        raise
+
+
 def _try_to_start(node: Node) -> bool:
     """Starts the node and returns true, unless it is running or starting."""
-    with (node.directory / "local.lock").open("ab") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+    with node.lock.open("ab") as lock:
+        if not try_lock(lock, fcntl.LOCK_EX):
             return False
         # An earlier node still runs if its directory was deleted.
         _stop(node.directory)
@@ -145,16 +153,8 @@ def _stop(directory: Path) -> None:
         node.stop()
 
 
-@atexit.register
-def _release_buckets() -> None:
-    """Waits for the releases, which the end of a container would interrupt."""
-    for directory, node in list(_started.items()):
-        if isinstance(node, BucketNode):
-            _stop(directory)
-
-
 def _export() -> None:
-    for variable, value in _variables[_open[-1]._data_directory if _open else None].items():
+    for variable, value in _variables[list(_open)[-1]._data_directory if _open else None].items():
         if value is None:
             os.environ.pop(variable, None)
         else:

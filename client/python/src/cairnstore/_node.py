@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
@@ -15,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from ._error import Error
 from ._executables import INSTALL_HINT, find
@@ -53,6 +54,8 @@ class Node:
         self.directory = directory
         self.key = directory / "operator.key"
         self.log = directory / "cairnd.log"
+        #: The file that a node of `local` keeps locked while it runs.
+        self.lock = directory / "local.lock"
         self._configuration = directory / "cairnd.toml"
         self._blocked = blocked
         self._started: Future[subprocess.Popen[bytes]] | None = None
@@ -77,6 +80,12 @@ class Node:
         """Makes the node the first member of a new cluster, unless it is already a member of one."""
         if not (self.directory / "node.toml").exists():
             self._run("cairnd", ["init", f"--config={self._configuration}"], self.key)
+
+    def attach(self) -> None:
+        """Counts this object as a user of the node. That matters only to a node that outlives its parent."""
+
+    def detach(self) -> None:
+        """Undoes `attach`."""
 
     def prepare_alone(self) -> None:
         """Prepares a cluster of one node on loopback."""
@@ -112,15 +121,12 @@ class Node:
     def stop(self) -> None:
         """Kills the process, if this process has started it. Everything that it has acknowledged is durable."""
         if self._started and self._parent == os.getpid() and not self._started.exception():
-            self._end(self._started.result())
+            self._started.result().kill()
+            self._started.result().wait()
 
     def cairn(self, *arguments: str) -> list[Any]:
         """Runs `cairn` as the operator of this node, and returns its documents. The key file has the endpoint."""
         return self._run("cairn", arguments, self.key)
-
-    def _end(self, process: subprocess.Popen[bytes]) -> None:
-        process.kill()
-        process.wait()
 
     def _command(self) -> list[str]:
         return ["cairnd", "start", f"--config={self._configuration}", f"--die-with-parent={os.getpid()}"]
@@ -185,6 +191,13 @@ class Node:
             if len(found) == len(PORTS):
                 return [int(port) for port in found]
         return [0] * len(PORTS)
+
+
+def try_lock(file: IO[bytes], operation: int) -> bool:
+    with suppress(BlockingIOError):
+        fcntl.flock(file, operation | fcntl.LOCK_NB)
+        return True
+    return False
 
 
 def address(host: str, port: int) -> str:

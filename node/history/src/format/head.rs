@@ -22,8 +22,11 @@ pub struct Head {
     pub ends: BTreeMap<u32, Version>,
     /// The path to the confirmed version. Empty before the first.
     pub path: Vec<Step>,
-    /// The versions that never expire.
+    /// The versions that a mirrored node has pinned. They never expire.
     pub pins: BTreeSet<Version>,
+    /// The other versions that such a node keeps. They do not expire either.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept: BTreeSet<Version>,
     /// The part that the writer's caller chooses.
     pub terms: Terms,
 }

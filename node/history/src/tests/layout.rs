@@ -105,19 +105,21 @@ fn sweep_keeps_the_paths_of_recent_daily_and_pinned_versions() {
     let retention = Retention { within: Some(Duration::from_secs(2)), daily: 2, ..Retention::default() };
     let mut machine = Machine::new(1024, retention);
     machine.work(2);
-    block_on(machine.writer.pin(Version(3))).unwrap();
+    block_on(machine.writer.keep([(Version(3), true)]));
     for count in [31, 33, 33] {
         machine.store.shelf().now.0 += DAY_MS;
         machine.work(count);
     }
-    assert!(matches!(block_on(machine.writer.pin(Version(4))), Err(Error::NoVersion)));
+    // Version 4 has expired, and cannot be added.
+    block_on(machine.writer.keep([(Version(3), false), (Version(4), true)]));
+    block_on(machine.writer.confirm()).unwrap();
     machine.restart(&[1]);
     // Idle time expires nothing.
     machine.store.shelf().now.0 += 30 * DAY_MS;
     block_on(machine.writer.sweep()).unwrap();
     assert_eq!(machine.versions(), [1, 2, 3, 33, 65, 66, 67, 97, 98, 99, 100]);
     assert_eq!(machine.store.shelf().objects.len(), 11 + 1);
-    block_on(machine.writer.unpin(Version(3))).unwrap();
+    block_on(machine.writer.keep([]));
     block_on(machine.writer.change_terms(|terms| terms.retention = Retention::default())).unwrap();
     block_on(machine.writer.sweep()).unwrap();
     assert_eq!(machine.versions(), [1, 33, 65, 97, 98, 99, 100]);

@@ -25,13 +25,16 @@ impl Tenure {
         terms: Terms,
     ) -> Result<Self, Error> {
         let token = format!("{:016x}", history.host.random_number());
-        let mut tenure =
-            Self { head: Head { writer: 1, token, ends: [].into(), path, pins: [].into(), terms }, tag: None };
+        let mut tenure = Self {
+            head: Head { writer: 1, token, ends: [].into(), path, pins: [].into(), kept: [].into(), terms },
+            tag: None,
+        };
         if let Some(Found { head: former, tag }) = found {
             let head = &mut tenure.head;
             head.writer = former.writer.checked_add(1).ok_or(Error::Taken)?;
             head.ends = former.ends;
             head.pins = former.pins;
+            head.kept = former.kept;
             // A writer that has added nothing needs no entry, so repeated starts do not enlarge the head.
             if head.path.iter().any(|step| step.writer == former.writer) {
                 head.ends.insert(former.writer, end_of(&head.path));

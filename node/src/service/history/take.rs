@@ -118,7 +118,11 @@ impl Take<'_> {
             .hint("load the versions that you need, and then replace them with --force"));
         }
         self.service.core.storage.check_restored().await?;
+        let mirrored = tip.head().filter(|_| self.histories.setup.is_mirrored());
+        let (pins, kept) = mirrored.map(|head| (head.pins.clone(), head.kept.clone())).unwrap_or_default();
         let wanted = Wanted {
+            pins,
+            kept,
             which: options.roll_back_to.unwrap_or(Which::Newest),
             after: tip.epoch(),
             renumbered: options.roll_back_to.map(|_| tip.version.next()),

@@ -174,29 +174,27 @@ impl Service {
         wait: Duration,
     ) -> Result<(), Error> {
         let what = format!("remove {scope:?}");
-        let segment = self.core.now().state.by_name(name).cloned();
         self.change(name, id, &what, wait, |request, segment| Command::Unregister { request, segment, scope })
             .await?;
-        if let Some(segment) = segment.filter(|_| !matches!(scope, Scope::Version(_))) {
-            self.end_history(&segment).await;
+        if matches!(scope, Scope::Version(_)) {
+            self.mirror(name, wait).await
+        } else {
+            self.end_history(name, wait).await
         }
-        Ok(())
     }
 
     pub(crate) async fn pin_version(&self, request: PinRequest) -> Result<(), Error> {
         let PinRequest { request: id, wait, name, version } = request;
         let what = format!("pin {version}");
-        self.change(&name, id, &what, wait, |request, segment| Command::Pin { request, segment, version })
-            .await
-            .map(drop)
+        self.change(&name, id, &what, wait, |request, segment| Command::Pin { request, segment, version }).await?;
+        self.mirror(&name, wait).await
     }
 
     pub(crate) async fn unpin_versions(&self, request: UnpinRequest) -> Result<(), Error> {
         let UnpinRequest { request: id, wait, name, version } = request;
         let what = format!("unpin {version:?}");
-        self.change(&name, id, &what, wait, |request, segment| Command::Unpin { request, segment, version })
-            .await
-            .map(drop)
+        self.change(&name, id, &what, wait, |request, segment| Command::Unpin { request, segment, version }).await?;
+        self.mirror(&name, wait).await
     }
 
     /// Looks up a name and proposes a command about its segment.

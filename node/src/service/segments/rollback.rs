@@ -71,6 +71,7 @@ impl Service {
             return Err(unexpected(&outcome));
         };
         tracing::info!(%name, request = %request.request, to = %version, version = %new, "rolled back");
+        meter.while_queued(&core.env, self.mirror(name, *wait)).await?;
         let replica = |receipt: &Receipt| {
             Some(Replica { node: state.name_of(receipt.node)?.clone(), state: CopyState::Durable })
         };

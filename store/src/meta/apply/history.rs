@@ -1,17 +1,18 @@
 //! Commands for the histories in global storage.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::archive::history::Cursor;
-use crate::attributes::Attributes;
+use crate::archive::history::{Cursor, Downloaded};
 use crate::id::SegmentId;
+use crate::meta::apply::version::check_labels;
 use crate::meta::command::{Outcome, Rejection, Reply};
 use crate::meta::state::{Phase, State};
-use crate::segment::{Receipt, Registration, Segment};
+use crate::segment::{Registration, Segment, Version};
 
 impl State {
-    pub(super) fn import(&mut self, found: &Segment, attributes: Option<&Attributes>, receipt: Receipt) -> Reply {
-        let Segment { id, head, ref name, ref labels, .. } = *found;
+    pub(super) fn import(&mut self, found: &Segment, versions: &BTreeMap<Version, Downloaded>) -> Reply {
+        let Segment { id, ref name, .. } = *found;
         if self.segments.contains_key(&id) || self.gone.contains_key(&id) {
             // The command is a duplicate.
             return Ok(Outcome::Done);
@@ -24,18 +25,21 @@ impl State {
         }
         let epoch = found.epoch.max(self.last_epoch(name)).next_generation();
         self.check_readmitted(found, epoch)?;
-        let copies = self.countable(&[receipt]);
-        if copies.is_empty() {
-            return Err(Rejection::ReceiptExpired);
-        }
+        versions.values().try_for_each(|version| check_labels(&version.labels))?;
         let registered = Registration { at: self.time, epoch, ..found.registered };
         let mut segment = Segment { epoch, registered, revision: self.revision, ..found.without_holders() };
-        segment.versions.entry(head).and_modify(|record| Arc::make_mut(record).copies = copies);
+        for version in found.versions.keys() {
+            let copies = self.countable(&[versions.get(version).ok_or(Rejection::NoSuchVersion(*version))?.receipt]);
+            if copies.is_empty() {
+                return Err(Rejection::ReceiptExpired);
+            }
+            segment.versions.entry(*version).and_modify(|record| Arc::make_mut(record).copies = copies);
+        }
         self.epochs.remove(name);
         self.put(segment);
-        self.label(id, head, labels);
-        if let Some(attributes) = attributes {
-            self.attach(id, head, attributes);
+        for (version, Downloaded { attributes, labels, .. }) in versions {
+            self.label(id, *version, labels);
+            attributes.iter().for_each(|attributes| self.attach(id, *version, attributes));
         }
         Ok(Outcome::Done)
     }

@@ -1,8 +1,10 @@
 //! `cairn embed`: the node of Python's `local(to=URL)`, which continues every name in a bucket.
 //!
-//! It prints one line of JSON once it has them all. It releases them at a signal, or when its parent has exited.
+//! It prints one line of JSON once it has them all. It releases them at a signal, or when its last user has gone.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -16,9 +18,9 @@ use cairn_client_terminal::interruptions::Interruptions;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::save_args::CopiesArgs;
-use cairn_store::segment::Kind;
+use cairn_store::name::Name;
 use futures::{StreamExt, stream};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bucket::take;
@@ -28,6 +30,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const LIST_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time for all releases. They only spare the next machine a wait.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of listings. The previous machine may add names until they are taken.
+const LISTINGS_MAX: usize = 8;
 const CONCURRENT_RELEASES: usize = 16;
 
 #[derive(Debug, clap::Args)]
@@ -37,17 +41,19 @@ pub(crate) struct EmbedArgs {
     /// `--to` refers to these flags, and refuses them.
     #[command(flatten)]
     _copies: CopiesArgs,
-    /// Process id of the parent.
+    /// File on which each user of the node has a shared lock.
     #[arg(long)]
-    parent: u32,
+    users: PathBuf,
 }
 
 pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> Result<u8, Report> {
-    let EmbedArgs { bucket, parent, .. } = args;
+    let EmbedArgs { bucket, users, .. } = args;
     let signals = Interruptions::listen();
-    if set_parent_process_death_signal(Some(Signal::TERM)).is_err() || std::os::unix::process::parent_id() != parent {
-        return Err(Report::internal(format!("process {parent} is not the parent")));
-    }
+    // The lock lasts until the exit, so that a new user waits for the releases.
+    let users = File::open(&users).map_err(Report::io(format!("cannot open {}", users.display())))?;
+    let users: &File = Box::leak(users.into());
+    let (sender, unused) = oneshot::channel();
+    std::thread::spawn(move || sender.send(users.lock()));
     let store = bucket.store().ok_or_else(|| Report::invalid("there is no bucket", "pass --to"))?;
     let node =
         EmbeddedNode::writing(&store, &bucket, bucket.node_dir.as_deref(), LEASE_DEFAULT, Coupling::Mirrored).await?;
@@ -59,6 +65,7 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     };
     let ended = tokio::select! {
         failed = serve => failed,
+        _ = unused => Ok(0),
         _ = Interruptions::next(signals) => Ok(0),
     };
     // Each acknowledged save is in the bucket already.
@@ -66,28 +73,43 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     ended
 }
 
-/// Gives the node the newest version of each name in the bucket, and makes it their owner.
+/// Gives the node the names that the bucket has, and uploads those that it lacks.
 async fn take_all(client: &Client, store: &Store, args: &ToArgs, output: &Output) -> Result<(), Report> {
-    let local = client.list_all("", None).await?;
-    let StoredNames { saved, removed } = stored_names(store).await?;
-    if args.must_exist && saved.is_empty() {
-        return Err(Error::new(Code::NotFound, format!("{} has no history", store.url)).hint("check the URL").into());
-    }
-    let mut names = BTreeSet::from_iter(saved);
-    for segment in local {
-        if removed.contains(&segment.name) {
-            client.remove(client.new_request(), &segment.name, None).await?;
-        } else {
-            names.insert(segment.name);
+    let mut taken = BTreeSet::new();
+    for _ in 0..LISTINGS_MAX {
+        let local = client.list_all("", None).await?;
+        let StoredNames { saved, removed } = stored_names(store).await?;
+        if args.must_exist && saved.is_empty() {
+            return Err(Error::new(Code::NotFound, format!("{} has no history", store.url))
+                .hint("check the URL")
+                .into());
+        }
+        let (gone, kept): (Vec<_>, Vec<_>) = local.into_iter().map(|it| it.name).partition(|it| removed.contains(it));
+        for name in gone {
+            client.remove(client.new_request(), &name, None).await?;
+        }
+        let new = Vec::from_iter(saved.into_iter().chain(kept).filter(|name| taken.insert(name.clone())));
+        if new.is_empty() {
+            return Ok(());
+        }
+        for name in new {
+            take_one(client, name, output).await?;
         }
     }
-    // Each name is either stored or registered, so none gets this kind.
-    let options = TakeOptions { create: Some(Kind::File), ..args.take_options(Kind::File) };
-    for name in names {
-        take(client, &name, options, output).await?;
-        if client.show(&name).await?.summary.owner.is_none() {
-            client.claim(ClaimOptions::new(name)).await?;
-        }
+    let message = format!("another machine keeps adding names to {}", store.url);
+    Err(Error::new(Code::Conflict, message).hint("give each job a prefix of its own").into())
+}
+
+async fn take_one(client: &Client, name: Name, output: &Output) -> Result<(), Report> {
+    match take(client, &name, TakeOptions { replace: true, ..TakeOptions::default() }, output).await {
+        // The name was just removed, or its first save has failed.
+        Err(report) if report.exit == Code::NotFound.exit() => return Ok(()),
+        taken => taken?,
+    };
+    // The application must not see a version whose upload has failed.
+    client.release_history(&name, true, None).await?;
+    if client.show(&name).await?.summary.owner.is_none() {
+        client.claim(ClaimOptions::new(name)).await?;
     }
     Ok(())
 }

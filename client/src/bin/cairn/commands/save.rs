@@ -28,6 +28,7 @@ use cairn_client_terminal::report::Report;
 use cairn_client_views as views;
 use cairn_store::node::NodeName;
 use cairn_store::proc::descriptor_path;
+use cairn_store::segment::Ack;
 use tokio::sync::oneshot;
 
 use crate::commands::save::args::SaveArgs;
@@ -101,7 +102,9 @@ pub(crate) async fn run(
         output.warn(&warning);
     }
     let was_under_replicated = HAD_TOO_FEW_NODES.swap(under_replicated, Ordering::Relaxed);
-    if under_replicated && !was_under_replicated {
+    // On a mirrored node, the bucket takes the place of the replicas.
+    let is_mirrored = saved.archived && saved.ack != Ack::Global;
+    if under_replicated && !was_under_replicated && !is_mirrored {
         let down = match down.is_empty() && !saved.replicas.is_empty() {
             true => client.with_timeout(DOWN_TIMEOUT).down_for(args.copies.replicas.into(), saved.size).await,
             false => down,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::super::ids;
 use super::parse::{Words, receipt, version};
 use super::print::Printer;
-use crate::archive::history::{Cursor, CursorState};
+use crate::archive::history::{Cursor, CursorState, Downloaded};
 use crate::meta::command::Command;
 use crate::segment::{Epoch, Kind, Registration, Segment, VersionRecord};
 use crate::time::{LogTime, WallTime};
@@ -42,7 +42,10 @@ pub(super) fn import(words: &mut Words<'_>, now: LogTime, printer: &mut Printer)
         modified: WallTime(0),
         revision: 0,
     };
-    Command::Import { segment: segment.into(), attributes: None, receipt }
+    Command::Import {
+        segment: segment.into(),
+        versions: [(head, Downloaded { attributes: None, labels: [].into(), receipt })].into(),
+    }
 }
 
 /// A cursor is written as its writer and its version: `w1/v7`.
