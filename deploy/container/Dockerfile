@@ -18,5 +18,11 @@ RUN --mount=type=bind,target=/packages \
     && apt-get install -y --no-install-recommends ca-certificates fuse3 "$(ls -v /packages/cairn_*.deb | tail -n 1)" \
     && rm -rf /var/lib/apt/lists/* /etc/cairn/cairnd.toml
 
+# A new volume gets the owner of the directory that it covers, or else root.
+RUN install -d -o cairn -g cairn /data
+
+# fusermount3 cannot unmount without this link. Docker adds it to a container, but containerd does not.
+RUN ln -sf /proc/mounts /etc/mtab
+
 USER 10001:10001
 CMD ["cairnd", "--help"]
