@@ -79,6 +79,7 @@ profile fusermount3 /usr/bin/fusermount3 {
 END
     apparmor_parser --replace /etc/apparmor.d/fusermount3
     refused fusermount3 'AppArmor.*/etc/apparmor.d/fusermount3.*cairn service add' agent alice unconfined /var/lib/x/
+    refused container apparmor=unconfined agent alice container /home/alice/confined/
 }
 
 user_mounts_at_an_allowed_place() {

@@ -306,7 +306,7 @@ fn explain(path: &Path, error: &io::Error) -> FileFault {
     } else if rustix::thread::no_new_privs() == Ok(true) {
         refusal(path, "fusermount3 cannot gain its privileges, because no_new_privs is set")
             .hint(format!("{SANDBOX_HINT}; or start a container without no-new-privileges"))
-    } else if Path::new(HELPER_PROFILE).exists() {
+    } else if is_denied_by_helper_profile(error) {
         refusal(path, &Cause(error).to_string()).hint(format!(
             "AppArmor allows only the mount points in {HELPER_PROFILE}: choose one that this user may write to, or use \
              `cairn service add`"
@@ -315,6 +315,12 @@ fn explain(path: &Path, error: &io::Error) -> FileFault {
         refusal(path, &Cause(error).to_string())
             .hint(format!("check that this user may write to the directory; {SANDBOX_HINT}"))
     }
+}
+
+/// Returns whether AppArmor has a profile for the helper, and none for this process, which would be a container's.
+fn is_denied_by_helper_profile(error: &io::Error) -> bool {
+    let is_unconfined = Process::own().read("attr/current").is_ok_and(|label| label.contains("unconfined"));
+    is_unconfined && Path::new(HELPER_PROFILE).exists() && error.to_string().contains("mount failed")
 }
 
 fn refusal(path: &Path, reason: &str) -> FileFault {
