@@ -88,7 +88,10 @@ impl Histories {
 
     /// Returns the id of the store. Without its mark, an unmounted directory would look like an empty history.
     fn tier(&self) -> Result<TierId, Error> {
-        self.global.readable().map(|(_, tier)| tier).map_err(|error| Error::unavailable(error.to_string()))
+        self.global.readable().map(|(_, tier)| tier).map_err(|error| {
+            Error::unavailable(error.to_string())
+                .hint("check the URL, the credentials and the network, or that this user may write to the directory")
+        })
     }
 
     /// Reads a history's tip, and then the cluster's state, which therefore has all of its own uploads.
