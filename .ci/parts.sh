@@ -182,6 +182,18 @@ part_services() {
 part services-v1 'the same on machines with cgroup v1' 'client/guard client/service tests/debian.sh tests/services'
 part_services-v1() { CGROUPS=1 part_services; }
 
+part image 'the agent in our own image, with --sync and with a bucket' "$host $packaged deploy/container tests/image.sh"
+part_image() {
+    build cairn cairnd
+    tests/image.sh "$programs"
+}
+
+part apparmor 'the hints for a mount that AppArmor refuses, in an emulated guest' 'client/mount tests/apparmor.sh tests/guest.sh'
+part_apparmor() {
+    build cairn cairnd
+    tests/apparmor.sh "$programs"
+}
+
 part kubernetes 'the manifests, and two cases in a real cluster' \
     "deploy/container deploy/helm deploy/kubernetes client/kubernetes $host tests/kubernetes $external/kubernetes" 'external::kubernetes::'
 part_kubernetes() {
