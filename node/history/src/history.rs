@@ -163,7 +163,12 @@ impl History {
     pub(crate) async fn replace_head(&self, head: &Head, tag: Option<&Tag>) -> Result<Option<Tag>, Error> {
         let key = self.key(HEAD);
         let content = serde_json::to_vec(head).map_err(std::io::Error::other)?;
-        self.host.replace(&key, tag, seal_small(&self.secrets, &key, self.host.random(), &content)?.into()).await
+        let sealed = Bytes::from(seal_small(&self.secrets, &key, self.host.random(), &content)?);
+        match self.host.replace(&key, tag, sealed.clone()).await? {
+            // After a lost reply, the request may have collided with its own retry.
+            None => Ok(self.read_sealed_head().await?.filter(|(stored, _)| *stored == sealed).map(|(_, tag)| tag)),
+            replaced => Ok(replaced),
+        }
     }
 
     pub(crate) fn key(&self, name: impl std::fmt::Display) -> String {
