@@ -54,8 +54,9 @@ def test_save_fails_while_the_bucket_is_unreachable(tmp_path: Path, bucket: Path
 
 
 def test_wrong_place_or_key_gives_no_empty_node(tmp_path: Path, bucket: Path) -> None:
+    (bucket / "typo").mkdir()
     with fails("not_found"):
-        cairnstore.local(tmp_path / "a", to=bucket, must_exist=True)
+        cairnstore.local(tmp_path / "a", to=bucket / "typo", must_exist=True)
     with cairnstore.local(tmp_path / "a", to=bucket) as node:
         put(node, "job", b"one")
         for other in (tmp_path, None):
@@ -75,6 +76,9 @@ def test_new_machine_has_the_kept_versions_with_their_pins_and_labels(tmp_path: 
     with cairnstore.local(tmp_path / "b", to=bucket) as second:
         assert [(kept.version, kept.pinned, kept.labels) for kept in second.history("job")] == expected
         assert get(second, "job", version=2) == b"2"
+        second.pin("job", 4)
+    with cairnstore.local(tmp_path / "a", to=bucket) as returned:
+        assert [kept.version for kept in returned.history("job") if kept.pinned] == [2, 4, 5]
 
 
 def test_node_outlives_the_process_that_has_started_it(tmp_path: Path, bucket: Path) -> None:

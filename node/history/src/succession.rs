@@ -91,6 +91,13 @@ impl Tip {
         newest.segment == segment.id && newest.epoch <= segment.epoch && self.version <= last
     }
 
+    /// Returns whether the head lists the segment's versions and pins, up to the newest that it has.
+    pub fn keeps_same_versions(&self, segment: Option<&Segment>) -> bool {
+        let Some((head, segment)) = self.head().zip(segment) else { return false };
+        let own = segment.versions.range(..=self.version).map(|(version, record)| (version, record.pinned));
+        own.eq(head.pins.union(&head.kept).map(|version| (version, head.pins.contains(version))))
+    }
+
     /// Returns the lease of another boot, for which even the head's own cluster has to wait.
     pub fn lease_of_other_boot(&self, own: Option<&str>) -> Option<Duration> {
         let terms = &self.head()?.terms;

@@ -84,7 +84,8 @@ pub(crate) async fn download(
         let Manifest { version, digest, replicas, .. } = manifest;
         let record = VersionRecord {
             owner: node.cluster.me(),
-            wanted: if node.setup.role == HistoryRole::Member { replicas } else { 0 },
+            // Retention would prefer a version that wants fewer replicas than its successors.
+            wanted: if node.setup.role == HistoryRole::Member || node.setup.is_mirrored() { replicas } else { 0 },
             pinned: wanted.pins.contains(&version),
             ..manifest.record()
         };
@@ -148,7 +149,7 @@ async fn write(
 ) -> Result<BlockTable, Error> {
     let failed = |error| node.storage.storage_failed(&error, FREE_SPACE);
     let size = restore.manifest().size;
-    meter.expect(size);
+    meter.expect(meter.done() + size);
     let (mut file, _room) = node.storage.create(copy, size, Allocation::Guessed).await.map_err(failed)?;
     let mut table = TableBuilder::new(size);
     while let Some(block) = next_block(node, &mut restore).await.map_err(|error| explain(name, error))? {

@@ -238,12 +238,11 @@ impl Uploader {
         let (tip, state) = self.node.read_tip(&self.name).await?;
         let segment = Some(self.segment_in(&state)?);
         let from = state.cursors.get(&self.segment).copied();
-        // A successor may have removed the name, which must not come back.
-        let is_removed = tip
-            .head()
-            .zip(from)
-            .is_some_and(|(head, from)| head.terms.hold == Hold::Removed && from.writer < head.writer);
-        if !is_removed && tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
+        // A successor may have removed the name, or changed its pins, without a new version.
+        let is_outdated = tip.head().zip(from).is_some_and(|(head, from)| {
+            from.writer < head.writer && (head.terms.hold == Hold::Removed || self.node.setup.is_mirrored())
+        });
+        if !is_outdated && tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
             if tip.lease_of_other_boot(self.node.boot().as_deref()).is_some() {
                 return Err(Error::unavailable("the lease from before this machine's boot has not ended"));
             }

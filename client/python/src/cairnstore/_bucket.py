@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ._error import Error
 from ._node import Node, polling, try_lock
-from ._program import command
+from ._program import command, log
 
 #: Seconds that the command gets to release its histories.
 _STOP_SECONDS_MAX = 30
@@ -34,6 +34,8 @@ class BucketNode(Node):
         self._url = url
         self._flags = flags
         self._port = 0
+        #: Number of lines that were passed to the logger. Only the parent of the command does that.
+        self._logged = 0
         self._users = directory / "users.lock"
         self._lock: int | None = None
 
@@ -81,6 +83,11 @@ class BucketNode(Node):
     def _announcement(self) -> str | None:
         with suppress(FileNotFoundError):
             lines = self.log.read_text(errors="replace").split("\n")[:-1]
+            if self._started:
+                for line in lines[self._logged :]:
+                    if not line.startswith("{"):
+                        log.warning("%s", line.strip().removeprefix("WARN "))
+                self._logged = len(lines)
             return next((line for line in lines if line.startswith('{"endpoint":')), None)
         return None
 

@@ -59,7 +59,8 @@ impl Take<'_> {
             return Ok(leased);
         }
         let mut imported = None;
-        if !tip.is_continued_by(state, segment) || (options.roll_back_to.is_some() && !is_empty) {
+        let has_other_pins = was_foreign && self.histories.setup.is_mirrored() && !tip.keeps_same_versions(segment);
+        if !tip.is_continued_by(state, segment) || ((options.roll_back_to.is_some() || has_other_pins) && !is_empty) {
             imported = Some(self.import(tip, state, segment).await?);
         } else if is_empty && segment.is_none_or(|segment| segment.head == Version::NONE) {
             self.begin_empty(segment).await?;

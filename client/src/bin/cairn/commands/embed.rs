@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
@@ -13,6 +15,7 @@ use cairn_client_protocol::api::history::{StoredNames, TakeOptions};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
+use cairn_client_requests::progress::{Observer, Step};
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::interruptions::Interruptions;
 use cairn_client_terminal::output::Output;
@@ -22,8 +25,6 @@ use cairn_store::name::Name;
 use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
-
-use super::bucket::take;
 
 /// Time for which the listing is retried. A directory cannot be listed until the node has marked it.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,11 +56,12 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     let (sender, unused) = oneshot::channel();
     std::thread::spawn(move || sender.send(users.lock()));
     let store = bucket.store().ok_or_else(|| Report::invalid("there is no bucket", "pass --to"))?;
+    let new_dir = bucket.node_dir.as_ref().filter(|dir| !dir.exists());
     let node =
         EmbeddedNode::writing(&store, &bucket, bucket.node_dir.as_deref(), LEASE_DEFAULT, Coupling::Mirrored).await?;
     let client = node.client(globals.timeout());
     let serve = async {
-        take_all(&client, &store, &bucket, output).await?;
+        take_all(&client, &store, &bucket).await?;
         output.print_line(&serde_json::json!({ "endpoint": node.endpoint(), "url": store.url }))?;
         match node.keep_running().await {}
     };
@@ -70,11 +72,14 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     };
     // Each acknowledged save is in the bucket already.
     let _ = timeout(RELEASE_TIMEOUT, release_all(&client)).await;
+    drop(node);
+    // The directory would stay bound to a mistyped URL.
+    let _ = new_dir.filter(|_| ended.is_err()).map(std::fs::remove_dir_all);
     ended
 }
 
 /// Gives the node the names that the bucket has, and uploads those that it lacks.
-async fn take_all(client: &Client, store: &Store, args: &ToArgs, output: &Output) -> Result<(), Report> {
+async fn take_all(client: &Client, store: &Store, args: &ToArgs) -> Result<(), Report> {
     let mut taken = BTreeSet::new();
     for _ in 0..LISTINGS_MAX {
         let local = client.list_all("", None).await?;
@@ -93,18 +98,25 @@ async fn take_all(client: &Client, store: &Store, args: &ToArgs, output: &Output
             return Ok(());
         }
         for name in new {
-            take_one(client, name, output).await?;
+            take_one(client, name).await?;
         }
     }
     let message = format!("another machine keeps adding names to {}", store.url);
     Err(Error::new(Code::Conflict, message).hint("give each job a prefix of its own").into())
 }
 
-async fn take_one(client: &Client, name: Name, output: &Output) -> Result<(), Report> {
-    match take(client, &name, TakeOptions { replace: true, ..TakeOptions::default() }, output).await {
+async fn take_one(client: &Client, name: Name) -> Result<(), Report> {
+    let options = TakeOptions { replace: true, ..TakeOptions::default() };
+    let on_wait = |left: Duration| {
+        tracing::warn!("waiting {} s for another machine's lease on {name} to end", left.as_secs() + 1)
+    };
+    match client.take_history(&name, options, Some(progress_of(name.clone())), on_wait).await {
         // The name was just removed, or its first save has failed.
-        Err(report) if report.exit == Code::NotFound.exit() => return Ok(()),
-        taken => taken?,
+        Err(error) if error.code == Code::NotFound => return Ok(()),
+        Err(error) if error.code == Code::Conflict => {
+            return Err(error.hint("stop that job, or give each job a prefix of its own").into());
+        }
+        taken => taken.map_err(with_hint)?,
     };
     // The application must not see a version whose upload has failed.
     client.release_history(&name, true, None).await?;
@@ -112,6 +124,17 @@ async fn take_one(client: &Client, name: Name, output: &Output) -> Result<(), Re
         client.claim(ClaimOptions::new(name)).await?;
     }
     Ok(())
+}
+
+/// Logs each tenth of a long download.
+fn progress_of(name: Name) -> Observer {
+    let logged = AtomicU64::new(0);
+    Arc::new(move |Step { done, total, .. }| {
+        let tenths = (10 * done).checked_div(total).unwrap_or(0);
+        if logged.swap(tenths, Ordering::Relaxed) != tenths {
+            tracing::warn!("downloading {name}: {} of {} MiB", done >> 20, total >> 20);
+        }
+    })
 }
 
 async fn stored_names(store: &Store) -> Result<StoredNames, Report> {

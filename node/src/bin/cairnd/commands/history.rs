@@ -73,7 +73,7 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: F
                 ));
             }
             output::note(&format!(
-                "rebuilt the head of {name} at version {version}; set --retain-within and --retain-daily again"
+                "rebuilt the head of {name} at version {version}, without its pins and retention; see docs/bucket.md"
             ));
         }
         match verify_with_progress(&history, &name, format).await {
