@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
-use cairn_client_protocol::lease::RENEWALS;
 use cairn_store::plan::archive::history;
 
 use super::Uploader;
 
 /// Longest interval between two confirmations.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(20);
+/// Minimum number of confirmations within a head's lease. Each is a paid request.
+const RENEWALS: u32 = 3;
 /// Delay of the first sweep, so that a node that restarts often still sweeps.
 const FIRST_SWEEP_AFTER: Duration = Duration::from_secs(300);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
