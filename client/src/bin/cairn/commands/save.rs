@@ -102,9 +102,9 @@ pub(crate) async fn run(
         output.warn(&warning);
     }
     let was_under_replicated = HAD_TOO_FEW_NODES.swap(under_replicated, Ordering::Relaxed);
-    // On a mirrored node, the bucket takes the place of the replicas.
-    let is_mirrored = saved.archived && saved.ack != Ack::Global;
-    if under_replicated && !was_under_replicated && !is_mirrored {
+    // On a single machine, a bucket that has the version already takes the place of the replicas.
+    let relies_on_bucket = saved.replicas.is_empty() && saved.archived && saved.ack != Ack::Global;
+    if under_replicated && !was_under_replicated && !relies_on_bucket {
         let down = match down.is_empty() && !saved.replicas.is_empty() {
             true => client.with_timeout(DOWN_TIMEOUT).down_for(args.copies.replicas.into(), saved.size).await,
             false => down,
