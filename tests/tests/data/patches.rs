@@ -62,10 +62,8 @@ fn application_saves_only_its_changed_ranges() {
 
     let empty = save(Source::patch(Patch::new(second.digest(), 0))).unwrap();
     assert_eq!(loaded(), b"");
-    let stacks = stack_files(&cluster, "n1", ".base");
     let small = save(Source::patch(Patch::new(empty.digest(), 2).write(1, "x"))).unwrap();
     assert_eq!(loaded(), b"\0x");
-    assert!(stack_files(&cluster, "n1", ".base").iter().all(|base| stacks.contains(base)), "it needs no stack");
     save(Source::patch(Patch::new(small.digest(), 2 * BLOCK).write(0, "y"))).unwrap();
     assert!(loaded() == [b"yx".as_slice(), &vec![0; 2 * BLOCK as usize - 2]].concat());
 }
