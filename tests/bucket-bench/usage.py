@@ -45,7 +45,7 @@ class Meter:
         threading.Thread(target=self._sample, args=(period,), daemon=True).start()
 
     def begin(self) -> None:
-        """Starts the measured period anew."""
+        """Restarts the measured period."""
         self._cpu_before = self._by_role(cpu_seconds)
         self._first_sample = len(self._samples)
 

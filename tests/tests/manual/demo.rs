@@ -99,7 +99,7 @@ fn demo_refuses_an_invalid_source_before_it_creates_anything() {
 
 /// Starts a demo and waits until its nodes run.
 fn start_demo(folder: &Path) -> Child {
-    let mut child = demo(folder).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child = demo(folder).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     lines.find(|line| line.starts_with("s1")).expect("the demo lists its nodes");
     // Keep reading, or the demo would stop on a closed pipe.
