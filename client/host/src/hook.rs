@@ -22,6 +22,7 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
+use super::local_node::Home;
 use super::state::StatePath;
 
 /// Time-out of the snapshot command.
@@ -75,14 +76,11 @@ impl Hooks {
         name: &Name,
         state: &StatePath,
         folder: &Path,
-        endpoints: &[String],
+        home: &Home,
         paused: Arc<PausedTime>,
     ) -> Self {
-        let variables = vec![
-            ("CAIRN_NAME", name.to_string().into()),
-            ("CAIRN_STATE", state.path().into()),
-            ("CAIRN_ENDPOINTS", endpoints.join(",").into()),
-        ];
+        let mut variables = vec![("CAIRN_NAME", name.to_string().into()), ("CAIRN_STATE", state.path().into())];
+        variables.extend(home.variables());
         let is_inside = state.path().canonicalize().is_ok_and(|state| folder.starts_with(state));
         Self { commands, variables, state: state.clone(), folder: is_inside.then(|| folder.into()), paused }
     }

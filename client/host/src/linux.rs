@@ -147,7 +147,7 @@ pub async fn run_agent(
     );
     status.add_moved_aside(replaced::copies(state.path()));
     let host = LinuxHost {
-        hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), &home.endpoints, paused),
+        hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), home, paused),
         context,
         method,
         log_thread: Cell::default(),

@@ -1,5 +1,6 @@
 //! The local node, through which an agent owns the name and saves its state.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use cairn_client_guard::lock::Lock;
 use cairn_client_protocol::api::{Code, Error, Hello};
 use cairn_client_protocol::fault::FileFault;
+use cairn_client_protocol::key::KEY_VARIABLE;
 use cairn_client_requests::connection::{Client, OnContact};
 use cairn_client_requests::spool::Spool;
 use cairn_client_terminal::report::Report;
@@ -15,6 +17,7 @@ use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};
 
+use super::bucket::EmbeddedNode;
 use super::nested::LOCK_SUFFIX;
 use super::staging::stand_in;
 use super::state::StatePath;
@@ -34,6 +37,8 @@ pub struct Home {
     pub spool: Spool,
     /// A client of this node alone.
     pub(crate) local: Client,
+    /// The key file of a node that has no links to it.
+    key: Option<PathBuf>,
     cluster: ClusterId,
 }
 
@@ -44,8 +49,11 @@ impl Home {
         Self::find_with(&Client::new(endpoints.to_vec(), limit), on_contact).await
     }
 
-    /// Works like [`Home::find`], with the endpoints, the key and the time-out of a client.
-    pub(crate) async fn find_with(all: &Client, on_contact: Option<OnContact>) -> Result<Self, Report> {
+    pub(crate) async fn of_embedded(node: &EmbeddedNode, limit: Duration) -> Result<Self, Report> {
+        Ok(Self { key: Some(node.key_file()), ..Self::find_with(&node.client(limit), None).await? })
+    }
+
+    async fn find_with(all: &Client, on_contact: Option<OnContact>) -> Result<Self, Report> {
         let endpoints = all.endpoints();
         let mut remote = None;
         let mut unreachable: Option<Error> = None;
@@ -90,6 +98,7 @@ impl Home {
                 endpoints,
                 spool,
                 local: client.with_timeout(all.timeout()),
+                key: None,
                 cluster: hello.cluster,
             });
         }
@@ -102,6 +111,12 @@ impl Home {
             }
             (None, None) => Report::invalid("no endpoint is configured", "set --endpoint or CAIRN_ENDPOINTS"),
         })
+    }
+
+    /// Returns the environment variables with which a child process reaches the node.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
+        let key = self.key.as_ref().map(|key| (KEY_VARIABLE, key.into()));
+        [("CAIRN_ENDPOINTS", self.endpoints.join(",").into())].into_iter().chain(key)
     }
 
     /// Returns the client from which the agent makes all others. Fails if an endpoint belongs to another cluster.

@@ -7,7 +7,7 @@ use cairn_client_agent::driver::{AgentConfig, REQUEST_MAX};
 use cairn_client_agent::machine::Topic;
 use cairn_client_protocol::api::Error;
 use cairn_client_protocol::backoff::Backoff;
-use cairn_client_requests::connection::{Client, Contact, OnContact, TIMEOUT_MAX};
+use cairn_client_requests::connection::{Contact, OnContact, TIMEOUT_MAX};
 use cairn_client_terminal::report::Report;
 use cairn_store::level::Level;
 use tokio::sync::mpsc;
@@ -72,7 +72,7 @@ async fn find(endpoints: &[String], limit: Duration, notes: &Notes) -> Result<Ho
 /// claim the name.
 async fn check_upgrade(home: &Home, options: &AgentConfig, notes: &Notes) -> Result<(), Error> {
     let is_mounted = options.settings.capture.is_mounted();
-    let client = Client::new(home.endpoints.iter().take(1).cloned().collect(), CATCH_UP_TIMEOUT);
+    let client = home.local.with_timeout(CATCH_UP_TIMEOUT);
     if !(is_mounted || notes.is_for_people()) || client.level_below(Level::APPLICATIONS).await.is_none() {
         return Ok(());
     }

@@ -130,13 +130,13 @@ impl EmbeddedNode {
         &self.endpoint
     }
 
+    pub(crate) fn key_file(&self) -> PathBuf {
+        self.dir.join(OPERATOR_FILE)
+    }
+
     /// Returns a client with the rights of the node's operator.
     pub fn client(&self, timeout: Duration) -> Client {
-        Client::with_connect(
-            Arc::new(KeyConnect::File(self.dir.join(OPERATOR_FILE))),
-            vec![self.endpoint.clone()],
-            timeout,
-        )
+        Client::with_connect(Arc::new(KeyConnect::File(self.key_file())), vec![self.endpoint.clone()], timeout)
     }
 
     /// Starts the node again whenever it has exited.

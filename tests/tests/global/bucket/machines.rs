@@ -7,7 +7,7 @@ use cairn_tests::agent::{Agent, is_gone, process, until_gone};
 use cairn_tests::bucket::Bucket;
 use cairn_tests::confined::{Namespace, wrapped};
 use cairn_tests::wait::until;
-use cairn_tests::{Run, files};
+use cairn_tests::{Run, bins, files};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{load, resume, save, start, stop, upload, write};
@@ -194,4 +194,14 @@ fn clone_of_a_disk_stands_by_for_the_lease_of_its_original() {
     write(&bucket, "a", "two");
     stop(original).expect(0);
     assert_eq!(clone.until_output("found "), "two");
+}
+
+#[test]
+fn program_reaches_its_node_without_a_link_that_would_outlive_the_port() {
+    let bucket = Bucket::in_directory();
+    let runtime = bucket.folder("runtime");
+    let mut run = bucket.command("run app --state state --to URL -- sh -c");
+    run.arg(r#"echo own > state && "$0" save other state"#).arg(bins::cairn());
+    Run::from(run.env("CAIRN_RUNTIME_DIR", &runtime).output().unwrap()).expect(0);
+    assert_eq!(fs::read_dir(runtime).unwrap().count(), 0);
 }

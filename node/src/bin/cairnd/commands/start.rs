@@ -130,7 +130,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         objects: objects.filter(|_| purpose != HistoryRole::Reader),
         boot_id: cairn_store::proc::read("sys/kernel/random/boot_id").ok().and_then(|id| id.parse().ok()),
     };
-    let publisher = Publisher::new(config, identity.incarnation);
+    let publisher = Publisher::new(config, identity.incarnation, purpose);
     publisher.prepare(ring.as_ref());
     let node = tokio::select! {
         started = Node::start(settings, identity, env, log) => started.map_err(unusable)?,

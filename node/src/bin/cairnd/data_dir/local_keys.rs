@@ -14,6 +14,7 @@ use cairn_client_protocol::key::local::{APPLICATION_FILE, OPERATOR_FILE, Runtime
 use cairn_node::cluster::keyring::{Keyring, Purpose};
 use cairn_node::config::{Config, is_loopback};
 use cairn_node::core::Core;
+use cairn_node::history::HistoryRole;
 use cairn_store::disk::FORMER;
 use cairn_store::id::Incarnation;
 use rustix::fs::Mode;
@@ -130,16 +131,18 @@ pub(crate) struct Publisher {
     incarnation: Incarnation,
     /// The addresses on which the node listens, and those that it advertises.
     own: Vec<String>,
+    /// An embedded node has no links. It has other ports in each run, and its links would outlive them.
+    has_links: bool,
 }
 
 impl Publisher {
-    pub(crate) fn new(config: &Config, incarnation: Incarnation) -> Self {
+    pub(crate) fn new(config: &Config, incarnation: Incarnation, role: HistoryRole) -> Self {
         let bound =
             [&config.listen.rpc, &config.listen.data].into_iter().flat_map(|address| address.to_socket_addrs());
         let advertised = config.listen.advertised.iter().take(2).cloned();
         let own =
             bound.flatten().flat_map(with_loopback).map(|address| address.to_string()).chain(advertised).collect();
-        Self { config: config.clone(), incarnation, own }
+        Self { config: config.clone(), incarnation, own, has_links: role == HistoryRole::Member }
     }
 
     /// Publishes the keys before the node listens, so that its first client finds them. Errors are reported later, by
@@ -149,7 +152,7 @@ impl Publisher {
         if is_free(&self.config.listen.rpc) && is_free(&self.config.listen.data) {
             let _ = self.publish(ring, &[]);
         }
-        let _ = RuntimeDir::own().and_then(|dirs| dirs.iter().try_for_each(|dir| dir.prune(SystemTime::now())));
+        let _ = self.runtime_dirs().and_then(|dirs| dirs.iter().try_for_each(|dir| dir.prune(SystemTime::now())));
     }
 
     /// Keeps the files and links up to date until the process exits.
@@ -179,15 +182,19 @@ impl Publisher {
         }
     }
 
+    fn runtime_dirs(&self) -> io::Result<Vec<RuntimeDir>> {
+        if self.has_links { RuntimeDir::own() } else { Ok(Vec::new()) }
+    }
+
     fn publish(&self, ring: Option<&Keyring>, others: &[String]) -> io::Result<()> {
         let Some(ring) = ring.filter(|ring| ring.pin.is_some()) else {
             // An earlier cluster may have left links for the same addresses.
-            return RuntimeDir::own()?.iter().try_for_each(|dir| dir.publish(&self.own, None));
+            return self.runtime_dirs()?.iter().try_for_each(|dir| dir.publish(&self.own, None));
         };
         // On a full disk the old files may still work.
         let written = write(&self.config, ring, self.incarnation);
         let addresses = [&self.own, others].concat();
-        RuntimeDir::own()?.iter().try_for_each(|dir| dir.publish(&addresses, Some(&self.config.dir)))?;
+        self.runtime_dirs()?.iter().try_for_each(|dir| dir.publish(&addresses, Some(&self.config.dir)))?;
         written
     }
 }
