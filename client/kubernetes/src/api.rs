@@ -1,4 +1,5 @@
-//! A small client of the Kubernetes API server. Each method makes one attempt.
+//! A small client of the Kubernetes API server. A change makes one attempt, and a read is repeated only
+//! if the server throttles it.
 //!
 //! Every change names the uid or the version of the object that it was decided on, so a caller with a stale view
 //! changes nothing. `cache` keeps a collection in memory.
@@ -6,14 +7,15 @@
 pub(super) mod cache;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_client_terminal::report::Report;
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::objects::{ObjectRef, Pod, Resource};
 
@@ -24,6 +26,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Idle time after which TCP checks that the server still exists.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Range of the wait after a throttled request, whatever `Retry-After` says.
+const THROTTLED_WAIT_MIN: Duration = Duration::from_secs(1);
+const THROTTLED_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Number of times that a throttled read is repeated.
+const THROTTLED_RETRIES_MAX: u32 = 3;
 /// Largest reply, and largest line of a watch, in bytes.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 /// Number of objects in one page of a list.
@@ -50,6 +57,10 @@ impl Error {
 
     fn is(&self, expected: StatusCode) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == expected)
+    }
+
+    pub(super) fn is_throttled(&self) -> bool {
+        self.is(StatusCode::TOO_MANY_REQUESTS)
     }
 
     /// Returns whether the same request would be refused again.
@@ -92,6 +103,7 @@ pub(super) struct Api {
     http: reqwest::Client,
     server: Url,
     token_file: PathBuf,
+    throttled_until: watch::Sender<Option<Instant>>,
 }
 
 impl Api {
@@ -124,12 +136,22 @@ impl Api {
             .timeout(REQUEST_TIMEOUT)
             .build()
             .map_err(Error::failed)?;
-        Ok(Self { http, server: server.parse::<Url>().map_err(Error::failed)?, token_file })
+        Ok(Self {
+            http,
+            server: server.parse::<Url>().map_err(Error::failed)?,
+            token_file,
+            throttled_until: watch::Sender::new(None),
+        })
+    }
+
+    /// Returns the end of the last wait for a server that was up, but busy.
+    pub(super) fn throttled_until(&self) -> Option<Instant> {
+        *self.throttled_until.borrow()
     }
 
     /// Returns the current state of an object, or `None` if it does not exist.
     pub(super) async fn get<T: Resource>(&self, namespace: &str, name: &str) -> Result<Option<T>, Error> {
-        match self.send(self.request::<T>(Method::GET, namespace, name, &[])).await {
+        match self.fetch::<T>(namespace, name, &[]).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => Ok(None),
             response => decode(response?).await.map(Some),
         }
@@ -147,7 +169,7 @@ impl Api {
         let mut next = String::new();
         for _ in 0..OBJECTS_MAX / PAGE_OBJECTS {
             let query = [query, &[("limit", &limit), ("continue", &next)]].concat();
-            let response = self.send(self.request::<T>(Method::GET, namespace, "", &query)).await?;
+            let response = self.fetch::<T>(namespace, "", &query).await?;
             let page: Page<T> = decode(response).await?;
             objects.extend(page.items.into_iter().flatten().filter(&keep));
             if page.metadata.r#continue.is_empty() {
@@ -190,6 +212,21 @@ impl Api {
         self.change(request, "application/json", &options).await
     }
 
+    async fn fetch<T: Resource>(
+        &self,
+        namespace: &str,
+        name: &str,
+        query: &[(&str, &str)],
+    ) -> Result<Response, Error> {
+        let mut retries = 0..THROTTLED_RETRIES_MAX;
+        loop {
+            match self.send(self.request::<T>(Method::GET, namespace, name, query)).await {
+                Err(error) if error.is_throttled() && retries.next().is_some() => {}
+                response => return response,
+            }
+        }
+    }
+
     async fn change(&self, request: RequestBuilder, content_type: &str, body: &Value) -> Result<bool, Error> {
         match self.send(request.header(CONTENT_TYPE, content_type).body(body.to_string())).await {
             Err(error) if error.is(StatusCode::CONFLICT) || error.is(StatusCode::NOT_FOUND) => Ok(false),
@@ -219,6 +256,7 @@ impl Api {
         self.http.request(method, url)
     }
 
+    /// Sends a request. Returns a refusal only after its `Retry-After`, so that no caller can retry earlier.
     async fn send(&self, request: RequestBuilder) -> Result<Response, Error> {
         // The kubelet replaces the token before it expires.
         let token = tokio::fs::read_to_string(&self.token_file)
@@ -229,8 +267,23 @@ impl Api {
         if status.is_success() {
             return Ok(response);
         }
-        Err(refusal(status, &decode(response).await.unwrap_or_default()))
+        let wait = retry_after(status, response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()));
+        let error = refusal(status, &decode(response).await.unwrap_or_default());
+        tokio::time::sleep(wait).await;
+        if error.is_throttled() {
+            self.throttled_until.send_replace(Some(Instant::now()));
+        }
+        Err(error)
     }
+}
+
+/// Returns the wait after a refusal. The API server gives it in seconds, and never as a date.
+fn retry_after(status: StatusCode, header: Option<&str>) -> Duration {
+    if header.is_none() && status != StatusCode::TOO_MANY_REQUESTS {
+        return Duration::ZERO;
+    }
+    let seconds = header.and_then(|text| text.parse().ok()).unwrap_or_default();
+    Duration::from_secs(seconds).clamp(THROTTLED_WAIT_MIN, THROTTLED_WAIT_MAX)
 }
 
 /// Converts a Status object.

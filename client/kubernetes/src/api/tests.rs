@@ -81,3 +81,25 @@ async fn cache_reads_all_pages_resumes_its_watch_and_lists_again_after_a_gap() {
     let requests = server.await.unwrap();
     assert!(requests[1].contains("continue=more") && requests[3].contains("resourceVersion=9"), "{requests:?}");
 }
+
+#[tokio::test]
+async fn throttled_read_is_repeated_and_a_throttled_change_is_not() {
+    let (api, _token, _server) = serve(vec![(429, vec![]), (200, vec![object("a", "7")]), (429, vec![])]).await;
+    let class = api.get::<Class>("", "a").await.unwrap().unwrap();
+    assert!(api.throttled_until().is_some());
+    assert!(api.patch(&class, json!({})).await.unwrap_err().is_throttled());
+}
+
+#[test]
+fn retry_after_is_obeyed_within_bounds() {
+    for (status, header, seconds) in [
+        (429, Some("7"), 7),
+        (503, Some("2"), 2),
+        (429, None, 1),
+        (429, Some("soon"), 1),
+        (429, Some("9999"), 60),
+        (404, None, 0),
+    ] {
+        assert_eq!(retry_after(StatusCode::from_u16(status).unwrap(), header).as_secs(), seconds, "{header:?}");
+    }
+}

@@ -82,8 +82,8 @@ impl Pass<'_> {
     async fn run(&self, outage: &mut Outage) -> Result<(), Report> {
         let is_lasting = outage.since.get_or_insert_with(Instant::now).elapsed() >= RESTART_TIME;
         if outage.listed.is_none_or(|listed| listed.elapsed() >= LIST_INTERVAL) {
-            outage.listed = Some(Instant::now());
             outage.pods = self.pods().await?;
+            outage.listed = Some(Instant::now());
         }
         if outage.pods.is_empty() {
             return Ok(());
@@ -126,8 +126,11 @@ impl Pass<'_> {
     async fn kubelet(&self, readings: &mut Readings) -> Result<Option<Kubelet>, Report> {
         let heartbeat = self.context.api.get::<Heartbeat>(HEARTBEAT_NAMESPACE, &self.host.metadata.name).await;
         // The kubelet's heartbeat may have failed like this request.
-        let heartbeat = heartbeat.inspect_err(|_| *readings = Readings::default())?;
-        Ok(heartbeat.and_then(|heartbeat| readings.add(heartbeat.spec, Instant::now())))
+        if heartbeat.as_ref().is_err_and(|error| !error.is_throttled()) {
+            *readings = Readings::default();
+        }
+        readings.bridge(self.context.api.throttled_until());
+        Ok(heartbeat?.and_then(|heartbeat| readings.add(heartbeat.spec, Instant::now())))
     }
 
     async fn hold_on(&self, volume: &Volume) -> Result<Hold, api::Error> {
@@ -184,6 +187,7 @@ impl Pass<'_> {
                     ),
                 ),
                 Ok(false) => return,
+                Err(error) if error.is_throttled() => return,
                 // An admission rule that protects one pod must not hold up the others.
                 Err(error) => blocked(&error.to_string()),
             },

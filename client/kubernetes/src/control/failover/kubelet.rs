@@ -30,6 +30,13 @@ struct Series {
 }
 
 impl Readings {
+    /// Closes the gap up to a time at which the API server was only busy. It gives heartbeats a priority of their own.
+    pub(super) fn bridge(&mut self, throttled_until: Option<Instant>) {
+        if let Some((series, until)) = self.0.as_mut().zip(throttled_until) {
+            series.last = series.last.max(until);
+        }
+    }
+
     /// Adds a reading. Returns `None` until the readings span one interval between heartbeats.
     pub(super) fn add(&mut self, heartbeat: HeartbeatSpec, now: Instant) -> Option<Kubelet> {
         self.0.take_if(|series| now - series.last > GAP_MAX);
@@ -49,6 +56,16 @@ impl Readings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn throttling_does_not_restart_the_readings() {
+        let start = Instant::now();
+        let heartbeat = HeartbeatSpec { lease_duration_seconds: 40, renew_time: None };
+        let mut readings = Readings::default();
+        readings.add(heartbeat.clone(), start);
+        readings.bridge(Some(start + Duration::from_secs(11)));
+        assert_eq!(readings.add(heartbeat, start + Duration::from_secs(12)), Some(Kubelet::Silent));
+    }
 
     #[test]
     fn kubelet_is_silent_only_after_consecutive_readings_without_a_heartbeat() {
