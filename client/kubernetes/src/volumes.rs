@@ -134,10 +134,13 @@ impl Volumes {
             recorded.map_err(io::Error::other).map_err(failed("record that the volume is used"))?;
         }
         let _publishing = self.publishing.read().await;
-        if !self.demand(spec, Some(Instant::now()))?.borrow().is_ready {
+        if !self.demand(spec.clone(), Some(Instant::now()))?.borrow().is_ready {
             return Err(Code::Aborted.because("the volume has just been stopped; wait for the next attempt"));
         }
-        blocking(move || publish(&dir, &pod, flags)).await.map_err(failed("publish the volume"))
+        let published = blocking(move || publish(&dir, &pod, flags)).await.map_err(failed("publish the volume"));
+        published.inspect_err(|status| {
+            self.shared.kube.on_volume(spec.name.as_str(), Event::warning("FailedMount", &status.message));
+        })
     }
 
     /// Unmounts the volume. For the last pod, also waits up to [`CALL_MAX`] for the last save: Kubernetes removes a pod,

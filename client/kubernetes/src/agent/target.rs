@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use cairn_store::proc;
+use cairn_store::proc::{self, Process};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags, statvfs};
@@ -16,9 +16,31 @@ use super::directory::unless_missing;
 
 /// Maximum number of mounts that are removed from one path.
 const STACKED_MAX: usize = 16;
+/// Number of components of a target below the kubelet's directory: `pods/UID/volumes/kubernetes.io~csi/VOLUME/mount`.
+const DEPTH: usize = 6;
 
-/// Mounts the directory `data` at `target`, with these further restrictions.
+/// Mounts the directory `data` at `target`, with these further restrictions. Fails unless the host sees that mount.
 pub(crate) fn bind(data: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
+    let kubelet_dir = target.ancestors().nth(DEPTH).unwrap_or(Path::new("/"));
+    // The kubelet has created the parent on the host.
+    if target.parent().is_some_and(Path::exists) {
+        bind_here(data, target, flags)?;
+        // The host's table has the kubelet's directory without its symbolic links.
+        let below = target.strip_prefix(kubelet_dir).unwrap_or(target);
+        let is_seen = Process::of(1).mounts().map(|mounts| mounts.iter().any(|mount| mount.point.ends_with(below)));
+        if matches!(is_seen, Ok(true)) {
+            return Ok(());
+        }
+        remove(target).and(is_seen)?;
+    }
+    Err(io::Error::other(format!(
+        "the host does not see the driver's mounts; run `helm upgrade` with `--set kubeletDir={}`, and check that this \
+         directory is on a shared mount",
+        kubelet_dir.display()
+    )))
+}
+
+fn bind_here(data: &Path, target: &Path, flags: MsFlags) -> io::Result<()> {
     let bind =
         |from: &Path, to: &Path, flags| mount(Some(from), to, None::<&str>, MsFlags::MS_BIND | flags, None::<&str>);
     fs::create_dir_all(target)?;
