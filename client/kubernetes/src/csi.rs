@@ -23,15 +23,6 @@ use messages::{
     Stats, Usage, VolumeAtPath, VolumeCapability,
 };
 
-/// The entries of `mountOptions` that a bind mount can have.
-const MOUNT_OPTIONS: [(&str, MsFlags); 5] = [
-    ("ro", MsFlags::MS_RDONLY),
-    ("noatime", MsFlags::MS_NOATIME),
-    ("nodev", MsFlags::MS_NODEV),
-    ("noexec", MsFlags::MS_NOEXEC),
-    ("nosuid", MsFlags::MS_NOSUID),
-];
-
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     /// Name of the CSI driver.
@@ -202,12 +193,7 @@ fn mount_flags(capability: Option<VolumeCapability>) -> Result<MsFlags, Status> 
             "a volume is on one host at a time; set accessModes to ReadWriteOnce or ReadWriteOncePod",
         ));
     }
-    let flag = |option: &String| {
-        let known = || MOUNT_OPTIONS.map(|(name, _)| name).join(", ");
-        let found = MOUNT_OPTIONS.iter().find(|(name, _)| name == option).map(|(_, flag)| *flag);
-        found.ok_or_else(|| invalid(format!("the mount option {option:?} is not offered; use only {}", known())))
-    };
-    mount.options.iter().map(flag).collect()
+    parameters::mount_flags(&mount.options).map_err(invalid)
 }
 
 /// Reports the host's disk, because that is the only limit of a volume.

@@ -11,12 +11,32 @@ use cairn_client_host::args::{Every, PAUSE_MAX, PAUSE_MIN};
 use cairn_client_protocol::input::duration;
 use cairn_store::lease::LEASE_MAX;
 use cairn_store::segment::{KEEP_MAX, REPLICAS_MAX};
+use nix::mount::MsFlags;
 
 /// The attribute that lets a volume start empty if its name has no version.
 pub(crate) const CREATE: &str = "create";
 const KNOWN: &str = "every, replicas, keep, keepWithin, keepHourly, keepDaily, lease, capture, sync and pauseMax";
 /// Shortest lease. The fence needs a tenth of it, and an election half.
 const LEASE_MIN: Duration = Duration::from_secs(5);
+
+/// The entries of `mountOptions` that a bind mount can have.
+const MOUNT_OPTIONS: [(&str, MsFlags); 5] = [
+    ("ro", MsFlags::MS_RDONLY),
+    ("noatime", MsFlags::MS_NOATIME),
+    ("nodev", MsFlags::MS_NODEV),
+    ("noexec", MsFlags::MS_NOEXEC),
+    ("nosuid", MsFlags::MS_NOSUID),
+];
+
+/// Returns the flags for the `mountOptions` of a class or a volume, or a message that names the wrong one.
+pub(crate) fn mount_flags(options: &[String]) -> Result<MsFlags, String> {
+    let flag = |option: &String| {
+        let known = || MOUNT_OPTIONS.map(|(name, _)| name).join(", ");
+        let found = MOUNT_OPTIONS.iter().find(|(name, _)| name == option).map(|(_, flag)| *flag);
+        found.ok_or_else(|| format!("{option:?} is not offered in mountOptions; use only {}", known()))
+    };
+    options.iter().map(flag).collect()
+}
 
 /// Returns the parameters, or a message that names the wrong one. Skips the keys that Kubernetes adds.
 pub(crate) fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, String> {

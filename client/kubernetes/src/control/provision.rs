@@ -88,6 +88,7 @@ fn volume_for(claim: &Claim, class: &Class) -> Result<Value, String> {
                 "uid": reference.uid,
             },
             "csi": { "driver": DRIVER, "volumeHandle": reference.segment(), "volumeAttributes": attributes },
+            "mountOptions": class.mount_options,
             "nodeAffinity": { "required": { "nodeSelectorTerms": [on_members] } },
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
             "storageClassName": class.metadata.name,
@@ -117,9 +118,7 @@ fn check_claim(claim: &Claim) -> Result<(), String> {
 }
 
 fn check_class(class: &Class) -> Result<(), String> {
-    if !class.mount_options.is_empty() {
-        return Err("mountOptions are not supported; remove them".into());
-    }
+    parameters::mount_flags(&class.mount_options)?;
     if !class.allowed_topologies.is_empty() {
         return Err("allowedTopologies are not supported; give the pod a node affinity instead".into());
     }
@@ -155,7 +154,7 @@ mod tests {
             (json!({ "selector": {} }), json!({}), "selector"),
             (json!({ "dataSourceRef": { "name": "other" } }), json!({}), "dataSource"),
             (json!({ "volumeAttributesClassName": "fast" }), json!({}), "volumeAttributesClassName"),
-            (json!({}), json!({ "mountOptions": ["noatime"] }), "mountOptions"),
+            (json!({}), json!({ "mountOptions": ["noatime", "hard"] }), "mountOptions"),
             (json!({}), json!({ "allowedTopologies": [{}] }), "allowedTopologies"),
             (json!({}), json!({ "parameters": { "evry": "1s" } }), "evry"),
         ] {
