@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
+use super::api::cache::Cache;
 use super::api::{Api, Deletion, Error};
 use super::events::{Event, Events, Subject};
-use super::objects::{ObjectRef, Pod};
+use super::objects::{ObjectRef, Pod, Volume};
 
 #[derive(Clone)]
 pub(crate) struct Kubernetes {
     api: Api,
     events: Arc<Events>,
+    volumes: Arc<Cache<Volume>>,
 }
 
 impl Kubernetes {
     pub(super) fn new(api: Api, host: &str) -> Self {
-        Self { events: Arc::new(Events::new(api.clone(), host)), api }
+        let volumes = Arc::new(Cache::new(|volume: &Volume| volume.segment().is_some()));
+        Self { events: Arc::new(Events::new(api.clone(), host)), api, volumes }
     }
 
     pub(super) fn api(&self) -> &Api {
@@ -23,6 +26,11 @@ impl Kubernetes {
 
     pub(super) fn events(&self) -> &Events {
         &self.events
+    }
+
+    /// Returns Cairn's PersistentVolumes.
+    pub(super) fn volumes(&self) -> &Cache<Volume> {
+        &self.volumes
     }
 
     /// Queues an event for the claim that is bound to a segment.

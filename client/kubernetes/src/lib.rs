@@ -4,6 +4,7 @@
 //! - `csi`, `grpc`: the kubelet's calls; `volumes`: the volumes on this host; `parameters`: those of a storage class;
 //! - `agent`: the agent and the guard of one volume;
 //! - `control`: creates and deletes volumes, and moves pods off failed hosts; `health`: checks this host;
+//! - `disposal`: decides what remains of a deleted claim;
 //! - `rollout`: makes an upgrade wait for disruption budgets;
 //! - `api`, `objects`: the client of the API server; `events`: reports to users; `handle`: both together;
 //! - `names`: the names that Cairn and Kubernetes use for each other's objects.
@@ -50,6 +51,7 @@ pub mod args;
 pub mod authority;
 mod control;
 mod csi;
+mod disposal;
 mod events;
 mod grpc;
 mod handle;
@@ -113,6 +115,7 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
         served = csi::serve(config, kube.clone(), stop) => served,
         never = control::run(&kube, &cairn, &args.pod.node, args.evict) => match never {},
         never = health::monitor(&kube, &cairn, &args.pod) => match never {},
+        never = kube.volumes().follow(kube.api()) => match never {},
         never = kube.events().deliver() => match never {},
     };
     kube.events().flush().await;

@@ -10,6 +10,8 @@ pub(super) const REPLACES_ANNOTATION: &str = "csi.cairn.internal/replaces";
 pub(super) const OFFLINE_ANNOTATION: &str = "csi.cairn.internal/offline";
 /// Annotation of a PersistentVolume that a pod has used, and that must therefore never start empty again.
 pub(super) const USED_ANNOTATION: &str = "csi.cairn.internal/used";
+/// Annotation of a volume that names its creator.
+pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Taint of a failed host.
 pub(super) const TAINT: &str = "csi.cairn.internal/lease-expired";
 /// Finalizer that keeps a PersistentVolume until its reclaim policy has been applied.

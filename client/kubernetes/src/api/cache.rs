@@ -46,6 +46,11 @@ impl<T: Resource> Cache<T> {
         receiver.wait_for(Option::is_some).await.ok().and_then(|objects| objects.clone()).unwrap_or_default()
     }
 
+    /// Works like [`Cache::objects`], but returns `None` instead of waiting.
+    pub(crate) fn known(&self) -> Option<Objects<T>> {
+        self.objects.borrow().clone()
+    }
+
     /// Keeps the cache up to date.
     pub(crate) async fn follow(&self, api: &Api) -> Infallible {
         let mut version = String::new();

@@ -28,7 +28,7 @@ pub(super) struct Context<'a> {
     /// Cairn's storage classes.
     pub(super) classes: Cache<Class>,
     /// Cairn's volumes.
-    pub(super) volumes: Cache<Volume>,
+    pub(super) volumes: &'a Cache<Volume>,
     pub(super) hosts: Cache<Host>,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Context<'a> {
             cairn,
             claims: Cache::new(|claim: &Claim| claim.spec.volume_name.is_empty() || claim.metadata.is_terminating()),
             classes: Cache::new(|class: &Class| class.provisioner == DRIVER),
-            volumes: Cache::new(|volume: &Volume| volume.segment().is_some()),
+            volumes: kube.volumes(),
             hosts: Cache::new(|_| true),
         }
     }
@@ -50,7 +50,6 @@ impl<'a> Context<'a> {
         tokio::select! {
             never = self.claims.follow(self.api) => never,
             never = self.classes.follow(self.api) => never,
-            never = self.volumes.follow(self.api) => never,
             never = self.hosts.follow(self.api) => never,
         }
     }

@@ -8,12 +8,10 @@ use super::attempts::Attempts;
 use super::context::Context;
 use crate::api::Error;
 use crate::events::Event;
-use crate::names::{DRIVER, FINALIZER, MEMBER_LABEL};
+use crate::names::{DRIVER, FINALIZER, MEMBER_LABEL, PROVISIONED_BY};
 use crate::objects::{Claim, Class, Volume};
 use crate::parameters;
 
-/// Annotation of a volume that names its creator.
-pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Annotation with which Kubernetes hands a claim to a provisioner, once no existing volume fits.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Annotation that older charts use in place of `storageClassName`.
