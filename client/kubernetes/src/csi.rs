@@ -108,6 +108,7 @@ impl Service for NodePlugin {
             "/csi.v1.Node/NodeStageVolume" => {
                 let Stage { volume, capability, context } = decode(request)?;
                 mount_flags(capability)?;
+                parameters::readings(&context).for_each(|reading| tracing::warn!(volume, "{reading}"));
                 self.volumes.stage(spec(&volume, &context)?).await?;
             }
             "/csi.v1.Node/NodePublishVolume" => {

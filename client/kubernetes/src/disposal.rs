@@ -1,5 +1,7 @@
 //! Decides what remains of a volume whose claim was deleted, without IO.
 
+use std::time::SystemTime;
+
 use crate::names::{DRIVER, FINALIZER, PROVISIONED_BY};
 use crate::objects::Volume;
 
@@ -11,7 +13,11 @@ pub(crate) enum Reclaim {
 }
 
 /// Decides what to delete. `all` are Cairn's volumes, one of which may have adopted the same segment.
-pub(crate) fn plan<'a>(volume: &Volume, mut all: impl Iterator<Item = &'a Volume>) -> Option<Reclaim> {
+pub(crate) fn plan<'a>(
+    volume: &Volume,
+    mut all: impl Iterator<Item = &'a Volume>,
+    now: SystemTime,
+) -> Option<Reclaim> {
     let metadata = &volume.metadata;
     let has_finalizer = metadata.finalizers.iter().any(|finalizer| finalizer == FINALIZER);
     if volume.status.phase == "Bound" || metadata.is_terminating() && !has_finalizer {
@@ -24,18 +30,32 @@ pub(crate) fn plan<'a>(volume: &Volume, mut all: impl Iterator<Item = &'a Volume
         && volume.spec.claim_ref.as_ref().is_some_and(|claim| !claim.uid.is_empty())
     {
         let is_shared = all.any(|other| other.metadata.uid != metadata.uid && other.segment() == volume.segment());
-        return Some(if is_shared { Reclaim::Object } else { Reclaim::ObjectAndData });
+        return if is_shared { Some(Reclaim::Object) } else { plan_deletion(volume, now) };
     }
     metadata.is_terminating().then_some(Reclaim::Object)
 }
 
+/// Applies the policy `Delete`. An operator who deletes the PersistentVolume ends the period of `keepDeleted`.
+fn plan_deletion(volume: &Volume, now: SystemTime) -> Option<Reclaim> {
+    let Some(parameters) = volume.parameters() else { return Some(Reclaim::Object) };
+    let Some(period) = parameters.keep_deleted else { return Some(Reclaim::ObjectAndData) };
+    let age = volume.status.phase_since().and_then(|since| now.duration_since(since).ok());
+    (volume.metadata.is_terminating() || age >= Some(period)).then_some(Reclaim::ObjectAndData)
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use serde_json::{Value, json};
 
     use super::*;
 
     fn volume(phase: &str, policy: &str, is_deleted: bool) -> Volume {
+        volume_with(phase, policy, is_deleted, &json!({}))
+    }
+
+    fn volume_with(phase: &str, policy: &str, is_deleted: bool, parameters: &Value) -> Volume {
         let object = json!({
             "metadata": {
                 "annotations": { PROVISIONED_BY: DRIVER },
@@ -43,11 +63,11 @@ mod tests {
                 "deletionTimestamp": is_deleted.then_some("2026-01-01T00:00:00Z"),
             },
             "spec": {
-                "csi": { "driver": DRIVER, "volumeHandle": "db" },
+                "csi": { "driver": DRIVER, "volumeHandle": "db", "volumeAttributes": parameters },
                 "claimRef": { "uid": "1" },
                 "persistentVolumeReclaimPolicy": policy,
             },
-            "status": { "phase": phase },
+            "status": { "phase": phase, "lastPhaseTransitionTime": "1970-01-01T00:00:00Z" },
         });
         serde_json::from_value(object).unwrap()
     }
@@ -65,7 +85,7 @@ mod tests {
             ("Available", "Delete", true, Some(Reclaim::Object)),
         ] {
             let volume = volume(phase, policy, is_deleted);
-            assert_eq!(plan(&volume, [&volume].into_iter()), expected, "{phase} {policy} {is_deleted}");
+            assert_eq!(plan(&volume, [&volume].into_iter(), UNIX_EPOCH), expected, "{phase} {policy} {is_deleted}");
         }
     }
 
@@ -75,9 +95,23 @@ mod tests {
         let mut adopter = released.clone();
         adopter.metadata.uid = "static".into();
         adopter.metadata.annotations.clear();
-        assert_eq!(plan(&adopter, [&adopter].into_iter()), None);
-        assert_eq!(plan(&released, [&released, &adopter].into_iter()), Some(Reclaim::Object));
+        assert_eq!(plan(&adopter, [&adopter].into_iter(), UNIX_EPOCH), None);
+        assert_eq!(plan(&released, [&released, &adopter].into_iter(), UNIX_EPOCH), Some(Reclaim::Object));
         released.spec.claim_ref = None;
-        assert_eq!(plan(&released, [&released].into_iter()), None);
+        assert_eq!(plan(&released, [&released].into_iter(), UNIX_EPOCH), None);
+    }
+
+    #[test]
+    fn parameters_keep_the_data_of_a_deleted_claim() {
+        let now = UNIX_EPOCH + Duration::from_secs(3600);
+        for (parameters, is_deleted, expected) in [
+            (json!({ "keepDeleted": "2h" }), false, None),
+            (json!({ "keepDeleted": "2h" }), true, Some(Reclaim::ObjectAndData)),
+            (json!({ "keepDeleted": "1h" }), false, Some(Reclaim::ObjectAndData)),
+            (json!({ "ofALaterRelease": "" }), false, Some(Reclaim::Object)),
+        ] {
+            let volume = volume_with("Released", "Delete", is_deleted, &parameters);
+            assert_eq!(plan(&volume, [&volume].into_iter(), now), expected, "{parameters} {is_deleted}");
+        }
     }
 }

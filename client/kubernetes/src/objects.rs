@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::names::{DRIVER, TAINT, segment_of};
+use super::parameters::{self, Parameters};
 
 /// A kind of object.
 pub(super) trait Resource: DeserializeOwned + Clone {
@@ -98,14 +100,20 @@ pub(super) struct Object<Spec> {
 }
 
 #[derive(Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(super) struct Status {
     pub(super) phase: String,
+    last_phase_transition_time: Option<String>,
     conditions: Vec<Value>,
     addresses: Vec<Value>,
 }
 
 impl Status {
+    /// Returns the time at which a volume has entered its phase.
+    pub(super) fn phase_since(&self) -> Option<SystemTime> {
+        humantime::parse_rfc3339(self.last_phase_transition_time.as_ref()?).ok()
+    }
+
     fn readiness(&self) -> Option<&str> {
         self.conditions.iter().find(|condition| text(condition, "type") == "Ready").map(|ready| text(ready, "status"))
     }
@@ -148,6 +156,12 @@ impl Volume {
     /// Returns the name of the volume's segment, or `None` for a volume of another driver.
     pub(super) fn segment(&self) -> Option<&str> {
         (text(&self.spec.csi, "driver") == DRIVER).then(|| text(&self.spec.csi, "volumeHandle"))
+    }
+
+    /// Returns `None` if the parameters are invalid, or those of a later release.
+    pub(super) fn parameters(&self) -> Option<Parameters> {
+        let attributes = self.spec.csi.get("volumeAttributes").map(BTreeMap::deserialize).transpose().ok()?;
+        parameters::parse(&attributes.unwrap_or_default()).ok()
     }
 
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {

@@ -15,7 +15,8 @@ use nix::mount::MsFlags;
 
 /// The attribute that lets a volume start empty if its name has no version.
 pub(crate) const CREATE: &str = "create";
-const KNOWN: &str = "every, replicas, keep, keepWithin, keepHourly, keepDaily, lease, capture, sync and pauseMax";
+const KNOWN: &str =
+    "every, replicas, keep, keepWithin, keepHourly, keepDaily, keepDeleted, lease, capture, sync and pauseMax";
 /// Shortest lease. The fence needs a tenth of it, and an election half.
 const LEASE_MIN: Duration = Duration::from_secs(5);
 
@@ -56,17 +57,19 @@ pub(crate) fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, Stri
     Ok(parameters)
 }
 
+/// Returns a warning for each period that may not mean what its author thinks, such as `6m`.
+pub(crate) fn readings(given: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+    let reading = |key| Some(format!("the parameter {key}: {}", duration::reading(given.get(key)?)?));
+    ["keepWithin", "keepDeleted"].into_iter().filter_map(reading)
+}
+
 fn set(parameters: &mut Parameters, key: &str, value: &str) -> Result<(), String> {
     match key {
         "every" => parameters.every = value.parse::<Every>()?.0,
         "replicas" => parameters.replicas = Some(number(value, 0..=REPLICAS_MAX)?),
         "keep" => parameters.keep = Some(number(value, 1..=KEEP_MAX)?),
-        "keepWithin" => {
-            parameters.retention.within = Some(duration::parse(value)?);
-            if let Some(reading) = duration::reading(value) {
-                tracing::warn!("the parameter {key}: {reading}");
-            }
-        }
+        "keepWithin" => parameters.retention.within = Some(duration::parse(value)?),
+        "keepDeleted" => parameters.keep_deleted = Some(duration::parse(value)?),
         "keepHourly" => parameters.retention.hourly = number(value, 0..=KEEP_MAX)?,
         "keepDaily" => parameters.retention.daily = number(value, 0..=KEEP_MAX)?,
         "lease" => parameters.lease = duration::within(value, LEASE_MIN..=LEASE_MAX)?,

@@ -40,6 +40,8 @@ pub(crate) struct Parameters {
     pub(crate) is_synced: bool,
     /// Whether the volume starts empty if its name has no version, and no pod has used it yet.
     pub(crate) may_create: bool,
+    /// Time for which the data outlives its claim under the policy `Delete`.
+    pub(crate) keep_deleted: Option<Duration>,
 }
 
 impl Default for Parameters {
@@ -54,6 +56,7 @@ impl Default for Parameters {
             has_mount: false,
             is_synced: false,
             may_create: false,
+            keep_deleted: None,
         }
     }
 }

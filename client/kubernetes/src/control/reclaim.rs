@@ -1,13 +1,14 @@
 //! Applies the reclaim policy of volumes whose claims were deleted.
 //!
 //! Kubernetes keeps a claim while a pod uses it, and Cairn keeps a segment while it is leased. The data of a static
-//! volume is never deleted.
+//! volume is never deleted, and neither is a version that an operator has pinned.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::{self, Code};
 use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
 use serde_json::json;
 
 use super::attempts::Attempts;
@@ -27,7 +28,7 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
         let claims = context.claims.objects().await;
         let volumes = context.volumes.objects().await;
         for volume in volumes.values() {
-            if let Some(reclaim) = plan(volume, volumes.values())
+            if let Some(reclaim) = plan(volume, volumes.values(), SystemTime::now())
                 && let Some(waited) = attempts.begin(&volume.metadata)
                 && let Err(report) = delete(context, volume, reclaim).await
                 && waited >= QUIET_WAIT
@@ -56,10 +57,11 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     if reclaim == Reclaim::ObjectAndData
         && let Some(name) = volume.segment().and_then(|name| name.parse().ok())
     {
-        match context.cairn.remove(context.cairn.new_request(), &name, None).await {
-            Ok(()) => tracing::info!(%name, volume = metadata.name, "deleted the data of a released volume"),
-            Err(error) if error.code == Code::NotFound => {}
-            Err(error) => return Err(error.into()),
+        match delete_unless_pinned(context, volume, &name).await {
+            // The object stays as a reminder, until the operator deletes it.
+            Ok(false) if !metadata.is_terminating() => return Ok(()),
+            Err(error) if error.code != Code::NotFound => return Err(error.into()),
+            _ => {}
         }
     }
     let finalizers: Vec<_> = metadata.finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();
@@ -67,6 +69,27 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
         context.api.delete::<Volume>(&metadata.reference(), Deletion::Graceful).await?;
     }
     Ok(())
+}
+
+/// Returns whether the segment was deleted.
+async fn delete_unless_pinned(context: &Context<'_>, volume: &Volume, name: &Name) -> Result<bool, api::Error> {
+    let Context { cairn, kube, .. } = context;
+    let versions = cairn.show(name).await?.versions;
+    let agent_pins = cairn.steering(name).await?.agent_pins;
+    let pinned = versions.iter().filter(|it| it.pinned && !agent_pins.contains(&it.version));
+    let pinned: Vec<_> = pinned.map(|it| it.version.to_string()).collect();
+    if pinned.is_empty() {
+        cairn.remove(cairn.new_request(), name, None).await?;
+        tracing::info!(%name, volume = volume.metadata.name, "deleted the data of a released volume");
+        return Ok(true);
+    }
+    let message = format!(
+        "{name} outlives its claim, because it has pinned versions: {}; adopt it with a static volume, or delete it with \
+         `cairn rm {name}`",
+        pinned.join(", ")
+    );
+    kube.events().report(Subject::Volume(volume.metadata.reference()), Event::warning("VolumePinned", message));
+    Ok(false)
 }
 
 /// Warns that a deleted claim will disappear with its pod, while the data can still be kept.
