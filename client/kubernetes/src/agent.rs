@@ -31,8 +31,8 @@ use std::path::PathBuf;
 
 use cairn_client_agent::driver::REQUEST_MAX;
 use cairn_client_agent::machine::Held;
+use cairn_client_files::replaced;
 use cairn_client_files::tree::Owner;
-use cairn_client_files::{replaced, tree};
 use cairn_client_host::hook::HookCommands;
 use cairn_client_host::linux::{Application, End, run_agent};
 use cairn_client_host::local_node::Home;
@@ -45,6 +45,7 @@ use cairn_client_requests::connection::Client;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::report::Report;
 use cairn_store::application;
+use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 use cairn_store::steering::{Retention, Rule};
 
@@ -73,9 +74,20 @@ pub struct AgentArgs {
     /// Only save the volume and release it.
     #[arg(long)]
     leave: bool,
-    /// Start with an empty directory if the name has no version.
+    /// The way to treat the state.
     #[arg(long)]
-    create: bool,
+    mode: Mode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub(crate) enum Mode {
+    /// Start from the local files or the newest version.
+    Continue,
+    /// Start with an empty directory if the name has no version.
+    Create,
+    /// Only delete the local files, and release the name.
+    Discard,
 }
 
 /// `cairn kubernetes volume`. Succeeds only once this host has nothing left to save.
@@ -97,14 +109,17 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     let dir = VolumeDir::at(args.dir.clone());
     let spec = dir.spec().map_err(Report::io("cannot read the volume's record"))?;
     let pods = Pods::of(dir.clone()).map_err(Report::io("cannot find the cgroups of pods"))?;
-    if spec.parameters.has_mount {
-        // The mount of any remaining pod has died with the previous agent.
+    // The mount of any remaining pod has died with the previous agent.
+    if spec.parameters.has_mount || args.mode == Mode::Discard {
         pods.fence_and_wait().map_err(Report::io("cannot stop the volume's pods"))?;
     }
     let state = StatePath::open(&dir.data())?;
+    if args.mode == Mode::Discard {
+        return discard(&globals.client(), &dir, &spec.name).await.map(|()| 0);
+    }
     let has_run = state.kind().is_some() && state.read_mark().is_some_and(|mark| mark.held != Held::Copy);
     if args.leave && !has_run {
-        return clear(&state, plugin).await.map(|()| 0);
+        return clear(&dir, &state, plugin).await.map(|()| 0);
     }
     let home = Home::find(&globals.endpoints(), REQUEST_MAX, None).await?;
     // Both locks are held until the agent exits.
@@ -122,9 +137,9 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
         Ok(shown) if shown.summary.head.is_some() => {}
         Err(error) if error.code != Code::NotFound => return Err(error.into()),
         // The claim was deleted while this host was away. A save would register the name again.
-        Err(_) if args.leave => return clear(&state, plugin).await.map(|()| 0),
+        Err(_) if args.leave => return clear(&dir, &state, plugin).await.map(|()| 0),
         _ if has_run => {}
-        _ if args.create => create(&state)?,
+        _ if args.mode == Mode::Create => create(&state)?,
         _ => return Ok(EXIT_NO_STATE),
     }
     plugin.set_involved(has_run);
@@ -143,7 +158,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
         never = record_runs(&client, &spec, plugin) => match never {},
     };
     match end {
-        End::Done => clear(&state, plugin).await.map(|()| 0),
+        End::Done => clear(&dir, &state, plugin).await.map(|()| 0),
         End::NodeReplaced | End::Superseded => Err(Report::internal("this host's node has lost its data directory")),
     }
 }
@@ -180,21 +195,27 @@ async fn record_runs(client: &Client, spec: &Spec, plugin: &Plugin) -> Infallibl
     }
 }
 
+/// Frees the space first, because the node may need it for the release.
+async fn discard(client: &Client, dir: &VolumeDir, name: &Name) -> Result<(), Report> {
+    tracing::info!(%name, "discarding the unsaved files of a volume");
+    dir.delete_data().map_err(Report::io("cannot delete the volume's local files"))?;
+    let node = client.hello().await?.node;
+    match client.show_lagging(name).await.map(|shown| shown.summary) {
+        Ok(shown) if shown.owner == Some(node) => Ok(client.release(client.new_request(), name, shown.epoch).await?),
+        Err(error) if error.code != Code::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Deletes the local files if a version has their content, and otherwise moves them aside.
-async fn clear(state: &StatePath, plugin: &Plugin) -> Result<(), Report> {
-    let trash = state.hidden(".cairn-deleted");
-    // A killed agent may have left it behind.
-    let _ = tree::remove(&trash);
+async fn clear(dir: &VolumeDir, state: &StatePath, plugin: &Plugin) -> Result<(), Report> {
     if state.kind().is_none() {
         return Ok(());
     }
     let saved = state.read_mark().and_then(|mark| mark.left);
     let is_saved = saved.zip(state.look().await).is_some_and(|(saved, now)| saved.content == now.content);
     if is_saved || state.is_as_loaded().await {
-        // The next agent must never find a part of the state, even after a power failure.
-        fs::rename(state.path(), &trash).map_err(Report::io("cannot delete the volume's local files"))?;
-        replaced::sync_folder_of(&trash).map_err(Fault::from)?;
-        return tree::remove(&trash).map_err(Report::io("cannot delete the volume's local files"));
+        return dir.delete_data().map_err(Report::io("cannot delete the volume's local files"));
     }
     if let Some(aside) = replaced::keep_aside(state.path()).map_err(Fault::from)? {
         let text =

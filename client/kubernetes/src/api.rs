@@ -204,6 +204,11 @@ impl Api {
         self.change(request, "application/merge-patch+json", &patch).await
     }
 
+    /// Works like [`Api::patch`], for annotations. The value `null` removes one.
+    pub(super) async fn annotate<T: Resource>(&self, object: &T, annotations: Value) -> Result<bool, Error> {
+        self.patch(object, json!({ "metadata": { "annotations": annotations } })).await
+    }
+
     /// Deletes an object. Returns `false` if no object with that name and uid exists.
     pub(super) async fn delete<T: Resource>(&self, object: &ObjectRef, deletion: Deletion) -> Result<bool, Error> {
         let grace = (deletion == Deletion::Forced).then_some(0);

@@ -12,6 +12,8 @@ pub(super) const OFFLINE_ANNOTATION: &str = "csi.cairn.internal/offline";
 pub(super) const USED_ANNOTATION: &str = "csi.cairn.internal/used";
 /// Annotation of a volume that names its creator.
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Annotation with which an operator gives up the changes to a PersistentVolume that its host fails to save.
+pub(super) const DISCARD_ANNOTATION: &str = "csi.cairn.internal/discard";
 /// Taint of a failed host.
 pub(super) const TAINT: &str = "csi.cairn.internal/lease-expired";
 /// Finalizer that keeps a PersistentVolume until its reclaim policy has been applied.

@@ -5,8 +5,9 @@
 //! - `supervisor`: keeps one volume's agent running; `demand`: decides when that agent leaves;
 //! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard;
 //! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead;
-//! - `moved_aside`: reports the unsaved files that volumes have left here.
+//! - `moved_aside`: reports the unsaved files that volumes have left here; `abandonment`: gives up a last save.
 
+mod abandonment;
 mod demand;
 mod evictions;
 mod first_use;
@@ -38,6 +39,7 @@ use crate::agent::plugin::Reason;
 use crate::agent::pods::Pods;
 use crate::agent::spec::{POD_GRACE, Spec};
 use crate::agent::target;
+use crate::names::DISCARD_ANNOTATION;
 use demand::Condition;
 use supervisor::{Shared, Supervisor};
 
@@ -308,7 +310,12 @@ fn restarting() -> Status {
 
 /// Explains why a volume is still on this host.
 fn unsaved(name: &Name, condition: &Condition) -> String {
-    let why = condition.trouble.as_deref().unwrap_or("the save is in progress; keep the host running");
+    let why = match &condition.trouble {
+        Some(trouble) => {
+            format!("{trouble}. To return to the last save, run `kubectl annotate pv VOLUME {DISCARD_ANNOTATION}=`")
+        }
+        None => "the save is in progress; keep the host running".into(),
+    };
     format!("{name} stays on this host until its last state is saved: {why}")
 }
 

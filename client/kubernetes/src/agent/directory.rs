@@ -18,7 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client_files::replaced;
+use cairn_client_files::{replaced, tree};
 use cairn_client_guard::gate::Gate;
 use cairn_client_host::state::read_mark_of;
 use cairn_store::name::Name;
@@ -29,6 +29,7 @@ use super::spec::Spec;
 
 const SPEC: &str = "spec.json";
 const DATA: &str = "data";
+const TRASH: &str = ".data.cairn-deleted";
 const PODS: &str = "pods";
 const GUARD: &str = "guard";
 const GUARD_ERROR: &str = "guard.error";
@@ -96,6 +97,22 @@ impl VolumeDir {
 
     pub(crate) fn set_unstaged(&self) -> io::Result<()> {
         unless_missing(fs::remove_file(self.0.join(SPEC)))
+    }
+
+    pub(crate) fn delete_data(&self) -> io::Result<()> {
+        self.empty_trash()?;
+        self.move_data_to_trash()?;
+        self.empty_trash()
+    }
+
+    /// The next agent must never find a part of the state, even after a power failure.
+    pub(crate) fn move_data_to_trash(&self) -> io::Result<()> {
+        unless_missing(fs::rename(self.data(), self.0.join(TRASH)))?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    pub(crate) fn empty_trash(&self) -> io::Result<()> {
+        unless_missing(tree::remove(&self.0.join(TRASH)))
     }
 
     /// Returns whether only the mark of an earlier agent is left.

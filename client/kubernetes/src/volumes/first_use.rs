@@ -42,8 +42,7 @@ pub(super) async fn record(api: &Api, pod: &Pod) -> anyhow::Result<()> {
     let Some(volume) = api.get::<Volume>("", &name).await? else {
         anyhow::bail!("the PersistentVolume {name} does not exist");
     };
-    let patch = json!({ "metadata": { "annotations": { USED_ANNOTATION: "true" } } });
-    let is_recorded = is_used(&volume) || api.patch(&volume, patch).await?;
+    let is_recorded = is_used(&volume) || api.annotate(&volume, json!({ USED_ANNOTATION: "true" })).await?;
     anyhow::ensure!(is_recorded, "the PersistentVolume {name} has just changed; wait for the next attempt");
     Ok(())
 }

@@ -19,11 +19,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::demand::{Circumstances, Condition, Step};
 use super::evictions::{Evictions, reference};
-use super::first_use;
-use crate::agent::EXIT_NO_STATE;
+use super::{abandonment, first_use};
 use crate::agent::plugin::{Notice, Reason};
 use crate::agent::pods::Pods;
 use crate::agent::spec::Spec;
+use crate::agent::{EXIT_NO_STATE, Mode};
 use crate::events::Event;
 use crate::handle::Kubernetes;
 
@@ -88,8 +88,17 @@ impl Supervisor {
         // Without this wait, the volume would be deleted here just before its pod returns.
         let mut condition = self.condition.subscribe();
         let _ = timeout(KUBELET_WAIT_MAX, condition.wait_for(|condition| !condition.awaits_kubelet)).await;
+        let mut is_abandoned = false;
         loop {
-            let has_left = self.attempt(&mut backoff).await.unwrap_or_else(|error| {
+            is_abandoned &= !self.is_wanted();
+            let attempted = tokio::select! {
+                attempted = self.attempt(&mut backoff, is_abandoned) => attempted,
+                () = self.until_abandoned(), if !is_abandoned => {
+                    is_abandoned = true;
+                    Ok(false)
+                }
+            };
+            let has_left = attempted.unwrap_or_else(|error| {
                 self.report(
                     Reason::AgentFailed,
                     format!("the volume's agent has failed: {error}; see the driver's log"),
@@ -111,6 +120,21 @@ impl Supervisor {
         }
     }
 
+    async fn until_abandoned(&self) {
+        loop {
+            let has_failed = self.condition.borrow().trouble.is_some();
+            if self.is_unused() && abandonment::take_permission(&self.shared.kube, &self.spec.name, has_failed).await
+            {
+                return;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn is_unused(&self) -> bool {
+        !self.is_wanted() && !self.shared.is_stopping()
+    }
+
     fn has_only_evicted_pods(&self) -> bool {
         !self.is_wanted() && self.pods.dir.pods().is_ok_and(|pods| !pods.is_empty())
     }
@@ -123,7 +147,7 @@ impl Supervisor {
     }
 
     /// Runs an agent if the volume has a disk and a state. Returns whether it has left the volume saved and released.
-    async fn attempt(&self, backoff: &mut Backoff) -> io::Result<bool> {
+    async fn attempt(&self, backoff: &mut Backoff, is_abandoned: bool) -> io::Result<bool> {
         if let Some(error) = self.pods.dir.disk_failure() {
             let text = format!(
                 "the disk of {} has failed: {error}; the volume continues on another host from its last save; repair or \
@@ -133,18 +157,18 @@ impl Supervisor {
             self.report(Reason::DiskFailed, text);
             return Ok(false);
         }
-        let mut code = self.run_agent(backoff, false).await?;
+        let mut code = self.run_agent(backoff, if is_abandoned { Mode::Discard } else { Mode::Continue }).await?;
         if code == Some(EXIT_NO_STATE.into()) {
             match first_use::refusal(self.shared.kube.api(), &self.spec).await.map_err(io::Error::other)? {
                 Some(text) => self.report(Reason::StateMissing, text),
-                None => code = self.run_agent(backoff, true).await?,
+                None => code = self.run_agent(backoff, Mode::Create).await?,
             }
         }
         Ok(code == Some(0))
     }
 
     /// Runs one agent, and returns its exit code, or `None` if it was no longer of use and was killed.
-    async fn run_agent(&self, backoff: &mut Backoff, may_create: bool) -> io::Result<Option<i32>> {
+    async fn run_agent(&self, backoff: &mut Backoff, mode: Mode) -> io::Result<Option<i32>> {
         if !self.pods.dir.is_staged() {
             // The host's disk was replaced or emptied.
             self.pods.dir.set_staged(&self.spec)?;
@@ -154,7 +178,7 @@ impl Supervisor {
             condition.is_leaving = false;
             condition.has_left = false;
         });
-        let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave, may_create)?;
+        let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave, mode)?;
         let (notices, mut requests) = socket.into_split();
         let mut notices = BufReader::new(notices).lines();
         let mut waiting_since = None;
@@ -209,14 +233,14 @@ impl Supervisor {
         if spares_pods { SILENCE_MAX.min(self.spec.parameters.lease / 2) } else { SILENCE_MAX }
     }
 
-    fn spawn(&self, must_leave: bool, may_create: bool) -> io::Result<(Child, UnixStream)> {
+    fn spawn(&self, must_leave: bool, mode: Mode) -> io::Result<(Child, UnixStream)> {
         let (own, theirs) = StdStream::pair()?;
         own.set_nonblocking(true)?;
         let mut agent = Command::new(OWN_PROGRAM);
         agent.arg0("cairn").args(["kubernetes", "volume"]).arg(self.pods.dir.path());
         agent.args(["--endpoint", &self.shared.endpoints.join(",")]);
         agent.args(self.shared.fencing.then_some("--fence")).args(must_leave.then_some("--leave"));
-        agent.args(may_create.then_some("--create"));
+        agent.arg(format!("--mode={mode:?}"));
         Ok((agent.stdin(OwnedFd::from(theirs)).kill_on_drop(true).spawn()?, UnixStream::from_std(own)?))
     }
 

@@ -1,0 +1,31 @@
+//! Ends the retries of a last save that nobody wants any more.
+//!
+//! A host keeps a volume's files and lease until they are saved, which a full disk can prevent for ever.
+
+use std::time::SystemTime;
+
+use cairn_store::name::Name;
+use serde_json::json;
+
+use crate::disposal::{self, Reclaim};
+use crate::handle::Kubernetes;
+use crate::names::DISCARD_ANNOTATION;
+use crate::objects::Volume;
+
+/// Returns whether the unsaved files of a volume without pods may be deleted. An annotation permits that only once.
+pub(super) async fn take_permission(kube: &Kubernetes, name: &Name, has_failed: bool) -> bool {
+    let has_name = |volume: &Volume| volume.segment() == Some(name.as_str());
+    let cached = kube.volumes().known().unwrap_or_default();
+    let cached: Vec<_> = cached.values().filter(|volume| has_name(volume)).cloned().collect();
+    if has_failed && let Some(volume) = cached.iter().find(|it| it.metadata.annotation(DISCARD_ANNOTATION).is_some())
+    {
+        return kube.api().annotate(volume, json!({ DISCARD_ANNOTATION: null })).await.unwrap_or(false);
+    }
+    // The cache may have missed a change of the policy.
+    is_to_be_deleted(&cached) && kube.api().list("", &[], has_name).await.is_ok_and(|(all, _)| is_to_be_deleted(&all))
+}
+
+fn is_to_be_deleted(volumes: &[Volume]) -> bool {
+    let plan = |volume| disposal::plan(volume, volumes.iter(), SystemTime::now());
+    volumes.iter().any(|volume| plan(volume) == Some(Reclaim::ObjectAndData))
+}
