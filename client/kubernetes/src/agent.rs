@@ -117,7 +117,9 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     if args.mode == Mode::Discard {
         return discard(&globals.client(), &dir, &spec.name).await.map(|()| 0);
     }
-    let has_run = state.kind().is_some() && state.read_mark().is_some_and(|mark| mark.held != Held::Copy);
+    let is_cached = dir.cached_for().is_some();
+    let has_run =
+        !is_cached && state.kind().is_some() && state.read_mark().is_some_and(|mark| mark.held != Held::Copy);
     if args.leave && !has_run {
         return clear(&dir, &state, plugin).await.map(|()| 0);
     }
@@ -139,9 +141,15 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
         // The claim was deleted while this host was away. A save would register the name again.
         Err(_) if args.leave => return clear(&dir, &state, plugin).await.map(|()| 0),
         _ if has_run => {}
+        // The name was removed after its files were saved.
+        _ if is_cached => {
+            dir.delete_data().map_err(Report::io("cannot delete the volume's local files"))?;
+            return Ok(EXIT_NO_STATE);
+        }
         _ if args.mode == Mode::Create => create(&state)?,
         _ => return Ok(EXIT_NO_STATE),
     }
+    dir.set_cached(false).map_err(Report::io("cannot take over the volume's local files"))?;
     plugin.set_involved(has_run);
     let fences = args.fence || spec.parameters.has_mount;
     let head_start = &HeadStart::new(&client, &spec.name, &home.node);
@@ -207,7 +215,7 @@ async fn discard(client: &Client, dir: &VolumeDir, name: &Name) -> Result<(), Re
     }
 }
 
-/// Deletes the local files if a version has their content, and otherwise moves them aside.
+/// Leaves the local files as a cache if a version has their content, and otherwise moves them aside.
 async fn clear(dir: &VolumeDir, state: &StatePath, plugin: &Plugin) -> Result<(), Report> {
     if state.kind().is_none() {
         return Ok(());
@@ -215,7 +223,9 @@ async fn clear(dir: &VolumeDir, state: &StatePath, plugin: &Plugin) -> Result<()
     let saved = state.read_mark().and_then(|mark| mark.left);
     let is_saved = saved.zip(state.look().await).is_some_and(|(saved, now)| saved.content == now.content);
     if is_saved || state.is_as_loaded().await {
-        return dir.delete_data().map_err(Report::io("cannot delete the volume's local files"));
+        // A full disk has no room for a cache.
+        let cached = dir.set_cached(true).or_else(|_| dir.delete_data());
+        return cached.map_err(Report::io("cannot delete the volume's local files"));
     }
     if let Some(aside) = replaced::keep_aside(state.path()).map_err(Fault::from)? {
         let text =

@@ -15,7 +15,7 @@ use super::grpc::{Code, Server, Service, Status};
 use super::handle::Kubernetes;
 use super::parameters;
 use super::rollout::AwaitedBudgets;
-use super::volumes::{Volumes, moved_aside, orphans};
+use super::volumes::{Volumes, moved_aside, orphans, pruning};
 use crate::agent::directory::Pod;
 use crate::agent::spec::Spec;
 use messages::{
@@ -73,7 +73,7 @@ pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Ou
         never = server.serve(&plugin) => match never {},
         never = registrar.serve(&plugin) => match never {},
         never = orphans::keep_moving(&plugin.volumes, &plugin.node), if may_evict => match never {},
-        never = plugin.volumes.keep_pruning() => match never {},
+        never = pruning::keep_pruning(&plugin.volumes) => match never {},
         never = moved_aside::keep_reporting(&plugin.volumes) => match never {},
     }
 }

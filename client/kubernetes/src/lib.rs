@@ -26,8 +26,8 @@
 //!    each mount point with a link to itself.
 //! 5. When the driver stops, dies or kills a hung agent, the guard renews the lease. The next agent claims the name again,
 //!    and its guard takes charge of the running pods. Only pods on a mount must restart.
-//! 6. Once the volume is no longer wanted (`volumes::demand`), the agent saves it, releases it and deletes the local
-//!    files. The last pod's unpublish waits up to 100 s for that, and the unstage fails until then.
+//! 6. Once the volume is no longer wanted (`volumes::demand`), the agent saves it and releases it.
+//!    The last pod's unpublish waits up to 100 s for that, and the unstage fails until then.
 //!
 //! # Design
 //!

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::SystemTime;
 
+use cairn_store::name::Name;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -156,6 +157,11 @@ impl Volume {
     /// Returns the name of the volume's segment, or `None` for a volume of another driver.
     pub(super) fn segment(&self) -> Option<&str> {
         (text(&self.spec.csi, "driver") == DRIVER).then(|| text(&self.spec.csi, "volumeHandle"))
+    }
+
+    /// Works like [`Volume::segment`], for a valid name.
+    pub(super) fn name(&self) -> Option<Name> {
+        self.segment()?.parse().ok()
     }
 
     /// Returns `None` if the parameters are invalid, or those of a later release.

@@ -5,7 +5,8 @@
 //! - `supervisor`: keeps one volume's agent running; `demand`: decides when that agent leaves;
 //! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard;
 //! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead;
-//! - `moved_aside`: reports the unsaved files that volumes have left here; `abandonment`: gives up a last save.
+//! - `moved_aside`: reports the unsaved files that volumes have left here; `abandonment`: gives up a last save;
+//! - `pruning`: deletes the saved files and the directories of volumes that have left.
 
 mod abandonment;
 mod demand;
@@ -13,10 +14,10 @@ mod evictions;
 mod first_use;
 pub(super) mod moved_aside;
 pub(super) mod orphans;
+pub(super) mod pruning;
 mod supervisor;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -29,7 +30,7 @@ use cairn_store::name::Name;
 use nix::mount::MsFlags;
 use rustix::fs::{StatVfs, statvfs};
 use tokio::sync::{RwLock, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::events::Event;
 use super::grpc::{Code, Status};
@@ -49,9 +50,6 @@ const CALL_MAX: Duration = Duration::from_secs(100);
 const SHORT_CALL_MAX: Duration = Duration::from_secs(10);
 /// Time that the last saves get when the driver stops, after the pods have had theirs.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(25);
-/// Time for which a vacant directory is kept. Its mark lets the next agent here remove the pins of the last one.
-const VACANT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub(super) struct Volumes {
     root: PathBuf,
@@ -223,23 +221,6 @@ impl Volumes {
         };
         if timeout(POD_GRACE + LAST_SAVE_MAX, ended).await.is_err() {
             tracing::warn!("some volumes are not saved yet: the next driver on this host continues with them");
-        }
-    }
-
-    /// Removes the directories that have been vacant for [`VACANT_MAX`].
-    pub(super) async fn keep_pruning(&self) -> Infallible {
-        let prune = |dir: &VolumeDir| {
-            let _staged = self.shared.staged();
-            let is_old = dir.path().metadata()?.modified()?.elapsed().is_ok_and(|age| age >= VACANT_MAX);
-            if is_old && dir.is_vacant()? { fs::remove_dir_all(dir.path()) } else { Ok(()) }
-        };
-        loop {
-            for dir in self.directories().into_iter().flatten() {
-                if let Err(error) = prune(&dir) {
-                    tracing::debug!(%error, path = %dir.path().display(), "cannot prune a directory");
-                }
-            }
-            sleep(PRUNE_INTERVAL).await;
         }
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! spec.json            exists while the volume is staged
 //! data/                the state, with the agent's mark and any `data.replaced` beside it
+//! cached               exists while `data` is only a saved state, kept for a pod that returns
 //! pods/KEY.published   a pod that uses the volume
 //! pods/KEY.evicted     a pod that must be deleted
 //! guard                the gate: exists while the volume may be published
@@ -17,6 +18,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cairn_client_files::{replaced, tree};
 use cairn_client_guard::gate::Gate;
@@ -30,6 +32,7 @@ use super::spec::Spec;
 const SPEC: &str = "spec.json";
 const DATA: &str = "data";
 const TRASH: &str = ".data.cairn-deleted";
+const CACHED: &str = "cached";
 const PODS: &str = "pods";
 const GUARD: &str = "guard";
 const GUARD_ERROR: &str = "guard.error";
@@ -99,6 +102,17 @@ impl VolumeDir {
         unless_missing(fs::remove_file(self.0.join(SPEC)))
     }
 
+    pub(crate) fn set_cached(&self, is_cached: bool) -> io::Result<()> {
+        let path = self.0.join(CACHED);
+        if is_cached { File::create(path).map(drop) } else { unless_missing(fs::remove_file(path)) }?;
+        File::open(&self.0)?.sync_all()
+    }
+
+    /// Returns the time since the volume has left, if its saved files are still here.
+    pub(crate) fn cached_for(&self) -> Option<Duration> {
+        Some(self.0.join(CACHED).metadata().ok()?.modified().ok()?.elapsed().unwrap_or(Duration::MAX))
+    }
+
     pub(crate) fn delete_data(&self) -> io::Result<()> {
         self.empty_trash()?;
         self.move_data_to_trash()?;
@@ -108,7 +122,7 @@ impl VolumeDir {
     /// The next agent must never find a part of the state, even after a power failure.
     pub(crate) fn move_data_to_trash(&self) -> io::Result<()> {
         unless_missing(fs::rename(self.data(), self.0.join(TRASH)))?;
-        File::open(&self.0)?.sync_all()
+        self.set_cached(false)
     }
 
     pub(crate) fn empty_trash(&self) -> io::Result<()> {

@@ -134,7 +134,7 @@ impl Pass<'_> {
     }
 
     async fn hold_on(&self, volume: &Volume) -> Result<Hold, api::Error> {
-        let Some(name) = volume.segment().and_then(|name| name.parse().ok()) else { return Ok(Hold::None) };
+        let Some(name) = volume.name() else { return Ok(Hold::None) };
         let segment = match self.context.cairn.show(&name).await {
             Err(error) if error.code == Code::NotFound => return Ok(Hold::None),
             shown => shown?,

@@ -55,7 +55,7 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
         return Ok(());
     }
     if reclaim == Reclaim::ObjectAndData
-        && let Some(name) = volume.segment().and_then(|name| name.parse().ok())
+        && let Some(name) = volume.name()
     {
         match delete_unless_pinned(context, volume, &name).await {
             // The object stays as a reminder, until the operator deletes it.
