@@ -1,7 +1,7 @@
 //! The agent of a Kubernetes volume. Its command is the set of pods to which the volume is published.
 //!
 //! ```text
-//! node plugin ──leave──► agent ──terms, pauses──► guard ──freezes, fences──► pods
+//! node plugin ─requests► agent ──terms, pauses──► guard ──freezes, fences──► pods
 //!      │      ◄─notices─                            ▲
 //!      └──────────── records of the pods ───────────┘
 //! ```
@@ -92,10 +92,10 @@ pub(crate) enum Mode {
 
 /// `cairn kubernetes volume`. Succeeds only once this host has nothing left to save.
 pub(crate) async fn run(globals: &Globals, args: AgentArgs) -> Result<u8, Report> {
-    let plugin = Plugin::at_stdin(args.leave).map_err(Report::io("cannot connect to the node plugin"))?;
+    let (plugin, requests) = Plugin::at_stdin(args.leave).map_err(Report::io("cannot connect to the node plugin"))?;
     let served = tokio::select! {
         served = serve(globals, &args, &plugin) => served,
-        () = plugin.until_closed() => Err(Report::internal("the node plugin has exited")),
+        () = plugin.until_closed(requests) => Err(Report::internal("the node plugin has exited")),
         never = plugin.send_heartbeats() => match never {},
     };
     if let Err(Report { message, hint, .. }) = &served {

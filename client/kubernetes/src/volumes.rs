@@ -2,7 +2,7 @@
 //!
 //! A call of the kubelet only records its demand and waits, so a load or a last save continues across its retries.
 //!
-//! - `supervisor`: keeps one volume's agent running; `demand`: decides when that agent leaves;
+//! - `supervisor`: keeps one volume's agent running, and sends it `requests`; `demand`: decides when that agent leaves;
 //! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard;
 //! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead;
 //! - `moved_aside`: reports the unsaved files that volumes have left here; `abandonment`: gives up a last save;
@@ -15,6 +15,7 @@ mod first_use;
 pub(super) mod moved_aside;
 pub(super) mod orphans;
 pub(super) mod pruning;
+mod requests;
 mod supervisor;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_guard::gate::InCharge;
+use cairn_client_protocol::lease::Moment;
 use cairn_store::name::Name;
 use nix::mount::MsFlags;
 use rustix::fs::{StatVfs, statvfs};
@@ -48,6 +50,8 @@ use supervisor::{Shared, Supervisor};
 const CALL_MAX: Duration = Duration::from_secs(100);
 /// Longest wait in an unstage, and in the first stage, whose failure shows the reason on the pod.
 const SHORT_CALL_MAX: Duration = Duration::from_secs(10);
+/// Time that the saves of running pods get when the driver stops.
+const STOP_SAVE_MAX: Duration = Duration::from_secs(15);
 /// Time that the last saves get when the driver stops, after the pods have had theirs.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(25);
 
@@ -210,8 +214,22 @@ impl Volumes {
         mounted.flat_map(|dir| dir.pods().unwrap_or_default()).map(|pod| pod.namespace).collect()
     }
 
+    /// Saves every write up to now.
+    async fn save_all(&self) {
+        let conditions: Vec<_> =
+            self.shared.staged().values().inspect(|it| request_save(it)).map(watch::Sender::subscribe).collect();
+        for mut condition in conditions {
+            // The wait also ends with the supervisor.
+            let _ = condition.wait_for(|condition| !condition.owes_save()).await;
+        }
+    }
+
     /// Ends the agents. The guards keep the leases of all volumes that stay, or are not saved in time.
     pub(super) async fn stop(&self) {
+        // The whole host may be about to go down.
+        if timeout(STOP_SAVE_MAX, self.save_all()).await.is_err() {
+            tracing::warn!(limit = ?STOP_SAVE_MAX, "stopping before all running volumes are saved");
+        }
         self.shared.set_stopping();
         let conditions: Vec<_> = self.shared.staged().values().map(watch::Sender::subscribe).collect();
         let ended = async {
@@ -274,6 +292,10 @@ fn unpublish(dir: &VolumeDir, path: &Path) -> io::Result<bool> {
         || dir.pods().is_ok_and(|pods| pods.iter().any(|pod| pod.target == path && pod.is_evicted));
     target::remove(path)?;
     if dir.disk_failure().is_some() { Ok(true) } else { dir.remove_pod(path).map(|()| was_evicted) }
+}
+
+fn request_save(condition: &watch::Sender<Condition>) {
+    condition.send_modify(|condition| condition.save_requested_at = Moment::now().since_boot());
 }
 
 /// Waits until the volume's supervisor has ended.

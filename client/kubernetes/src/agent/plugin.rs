@@ -1,7 +1,6 @@
 //! The agent's connection to the node plugin: a socket at its standard input.
 //!
-//! The agent writes one [`Notice`] per line. Any byte from the plugin asks it to leave: to save the volume, release it
-//! and exit.
+//! The agent writes one [`Notice`] per line, and the plugin one [`Request`].
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -18,7 +17,8 @@ use cairn_store::node::NodeName;
 use futures::future::LocalBoxFuture;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
-use tokio::net::UnixStream;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, watch};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,6 +32,15 @@ const WORDS: [(&str, &str); 6] = [
     ("retrying after an error: ", ""),
 ];
 
+/// A message to the agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// Save the volume, release it and exit.
+    Leave,
+    Save,
+}
+
 /// A message to the plugin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -41,6 +50,8 @@ pub(crate) enum Notice {
     Trouble(Reason, String),
     /// Another host's lease is no longer in the way.
     WaitEnded,
+    /// A version has every write before this time since the boot.
+    SavedUntil(Duration),
     /// The agent does not hang.
     Heartbeat,
 }
@@ -88,33 +99,41 @@ impl Progress {
 }
 
 pub(super) struct Plugin {
-    socket: UnixStream,
+    notices: OwnedWriteHalf,
     progress: watch::Sender<Progress>,
     /// The last other node that was seen to own the name.
     predecessor: RefCell<Option<NodeName>>,
     is_leased_elsewhere: Cell<bool>,
     started: Notify,
+    save_requested: Notify,
+    saved_until: Cell<Duration>,
 }
 
 impl Plugin {
-    pub(super) fn at_stdin(is_asked_to_leave: bool) -> io::Result<Self> {
+    /// Returns the connection, and the input for [`Plugin::until_closed`].
+    pub(super) fn at_stdin(is_asked_to_leave: bool) -> io::Result<(Self, OwnedReadHalf)> {
+        let (requests, notices) = socket_at_stdin()?.into_split();
         let progress = watch::Sender::new(Progress { is_asked_to_leave, ..Progress::default() });
-        Ok(Self {
-            socket: socket_at_stdin()?,
+        let plugin = Self {
+            notices,
             progress,
             predecessor: RefCell::default(),
             is_leased_elsewhere: Cell::default(),
             started: Notify::new(),
-        })
+            save_requested: Notify::new(),
+            saved_until: Cell::default(),
+        };
+        Ok((plugin, requests))
     }
 
-    /// Receives the plugin's request until the plugin exits.
-    pub(super) async fn until_closed(&self) {
-        while self.socket.readable().await.is_ok() {
-            match self.socket.try_read(&mut [0]) {
-                Ok(1..) => self.progress.send_modify(|progress| progress.is_asked_to_leave = true),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                _ => return,
+    /// Receives the plugin's requests until the plugin exits.
+    pub(super) async fn until_closed(&self, requests: OwnedReadHalf) {
+        let mut lines = BufReader::new(requests).lines();
+        while let Ok(Some(line)) = lines.next_line().await {
+            match serde_json::from_str(&line) {
+                Ok(Request::Leave) => self.progress.send_modify(|progress| progress.is_asked_to_leave = true),
+                Ok(Request::Save) => self.save_requested.notify_one(),
+                Err(_) => return,
             }
         }
     }
@@ -132,7 +151,7 @@ impl Plugin {
     }
 
     pub(super) fn orders(&self) -> impl Orders {
-        Departure(Some(self.progress.subscribe()))
+        PluginOrders { progress: Some(self.progress.subscribe()), save_requested: &self.save_requested }
     }
 
     /// Waits for the start of a run, and returns the other node that owned the name before.
@@ -165,6 +184,11 @@ impl Plugin {
             Event::Claimed { .. } => now.is_involved = true,
             Event::Started(_) => self.started.notify_one(),
             _ => {}
+        }
+        if let Some(proof) = step.machine.status().proof
+            && self.saved_until.replace(proof.until) != proof.until
+        {
+            self.send(&Notice::SavedUntil(proof.until));
         }
         self.progress.send_replace(now);
         if now.stage != before.stage {
@@ -201,20 +225,26 @@ impl Plugin {
     fn send(&self, notice: &Notice) {
         let Ok(line) = serde_json::to_string(notice) else { return };
         // A plugin that does not read must not hold up the saves. It checks the guard before it publishes.
-        let _ = rustix::io::write(&self.socket, (line + "\n").as_bytes());
+        let _ = rustix::io::write(self.notices.as_ref(), (line + "\n").as_bytes());
     }
 }
 
-/// The one order of a volume's agent. `None` once it is given.
-struct Departure(Option<watch::Receiver<Progress>>);
+struct PluginOrders<'a> {
+    /// `None` once the order to end is given.
+    progress: Option<watch::Receiver<Progress>>,
+    save_requested: &'a Notify,
+}
 
-impl Orders for Departure {
+impl Orders for PluginOrders<'_> {
     fn next(&mut self) -> LocalBoxFuture<'_, Order> {
         Box::pin(async move {
-            let Some(progress) = &mut self.0 else { return pending().await };
-            // The sender outlives the machine.
-            let _ = progress.wait_for(Progress::may_end).await;
-            self.0 = None;
+            let Some(progress) = &mut self.progress else { return pending().await };
+            tokio::select! {
+                // The sender outlives the machine.
+                _ = progress.wait_for(Progress::may_end) => {}
+                () = self.save_requested.notified() => return Order::Save,
+            }
+            self.progress = None;
             Order::End(Signal::TERM.as_raw())
         })
     }

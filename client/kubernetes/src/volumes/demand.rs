@@ -22,6 +22,10 @@ pub(super) struct Condition {
     pub(super) has_left: bool,
     /// The agent's last problem since it became ready or was asked to leave.
     pub(super) trouble: Option<String>,
+    /// Time since the boot at which a save was last requested.
+    pub(super) save_requested_at: Duration,
+    /// Time since the boot before which a version has every write.
+    pub(super) saved_until: Duration,
 }
 
 /// The other inputs of the decision.
@@ -45,6 +49,11 @@ pub(super) enum Step {
 }
 
 impl Condition {
+    /// Returns whether the running agent has yet to complete a requested save.
+    pub(super) fn owes_save(&self) -> bool {
+        self.is_ready && self.saved_until < self.save_requested_at
+    }
+
     pub(super) fn is_wanted(&self, circumstances: Circumstances) -> bool {
         let Circumstances { now, has_pods, has_mount, is_driver_stopping } = circumstances;
         match is_driver_stopping {
@@ -88,11 +97,9 @@ mod tests {
             let start = Instant::now();
             let condition = Condition {
                 asked_at: facts.contains("asked").then_some(start),
-                awaits_kubelet: false,
-                is_ready: false,
-                has_left: false,
                 is_leaving: facts.contains("leaving"),
                 trouble: facts.contains("trouble").then(String::new),
+                ..Condition::default()
             };
             let circumstances = Circumstances {
                 now: if facts.contains("long-ago") { start + UNUSED_MAX } else { start },

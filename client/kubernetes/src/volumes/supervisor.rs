@@ -11,7 +11,7 @@ use std::time::Duration;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_store::name::Name;
 use cairn_store::proc::OWN_PROGRAM;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
@@ -19,8 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::demand::{Circumstances, Condition, Step};
 use super::evictions::{Evictions, reference};
+use super::requests::Requests;
 use super::{abandonment, first_use};
-use crate::agent::plugin::{Notice, Reason};
+use crate::agent::plugin::{Notice, Reason, Request};
 use crate::agent::pods::Pods;
 use crate::agent::spec::Spec;
 use crate::agent::{EXIT_NO_STATE, Mode};
@@ -179,7 +180,8 @@ impl Supervisor {
             condition.has_left = false;
         });
         let (mut agent, socket) = self.spawn(self.take_step() == Step::Leave, mode)?;
-        let (notices, mut requests) = socket.into_split();
+        let (notices, requests) = socket.into_split();
+        let mut requests = Requests::new(requests);
         let mut notices = BufReader::new(notices).lines();
         let mut waiting_since = None;
         // Counted in checks, so that a stall of the whole host is not held against the agent.
@@ -215,9 +217,8 @@ impl Supervisor {
                 trouble.into_iter().for_each(|text| self.report(Reason::Waiting, text));
             }
             match self.take_step() {
-                Step::Keep => {}
-                // If the agent has exited, its notices end.
-                Step::Leave => drop(requests.write_all(b"\n").await),
+                Step::Keep => requests.follow(&self.condition).await,
+                Step::Leave => requests.send(Request::Leave).await,
                 Step::Kill => return agent.kill().await.map(|()| None),
             }
         }
@@ -251,7 +252,14 @@ impl Supervisor {
         self.condition.send_if_modified(|condition| {
             step = condition.next_step(circumstances);
             if step == Step::Leave {
-                *condition = Condition { is_leaving: true, ..Condition::default() };
+                *condition = Condition {
+                    is_leaving: true,
+                    is_ready: false,
+                    asked_at: None,
+                    awaits_kubelet: false,
+                    trouble: None,
+                    ..*condition
+                };
             }
             step == Step::Leave
         });
@@ -275,6 +283,7 @@ impl Supervisor {
     fn receive(&self, notice: Notice, backoff: &mut Backoff, waiting_since: &mut Option<Instant>) {
         match notice {
             Notice::Heartbeat => {}
+            Notice::SavedUntil(time) => self.condition.send_modify(|condition| condition.saved_until = time),
             Notice::WaitEnded => {
                 *waiting_since = None;
                 self.condition.send_modify(|condition| condition.trouble = None);

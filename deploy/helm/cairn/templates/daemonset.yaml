@@ -32,8 +32,8 @@ spec:
       # cairnd, which alone listens on the network, gets no token.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The driver takes up to 45 s to stop and save the volumes that have a mount.
-      terminationGracePeriodSeconds: 75
+      # The driver takes up to 60 s to save all volumes, and to stop those that have a mount.
+      terminationGracePeriodSeconds: 90
       priorityClassName: {{ .Values.priorityClassName | quote }}
       {{- range $key := list "imagePullSecrets" "nodeSelector" "affinity" }}
       {{- with get $.Values $key }}
