@@ -122,6 +122,7 @@ pub async fn run_agent(
             && config.settings.capture != Capture::Closed
             && !config.settings.live_snapshot,
         has_snapshot: config.settings.live_snapshot,
+        size_limit: workload.size_limit(),
     };
     let output = InPlace::new(state.path().into(), matches!(config.settings.capture, Capture::Auto | Capture::Pause));
     if output.put_torn_aside().map_err(Fault::from)? {

@@ -8,6 +8,7 @@ use cairn_client_agent::host::{GuardedCommand, MachineStep};
 use cairn_client_agent::machine::Note;
 use cairn_client_guard::child::{GuardedChild, Program};
 use cairn_client_guard::pauser::CurrentPauser;
+use cairn_client_mount::SizeLimit;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_protocol::lease::Term;
 use cairn_client_protocol::status_file::Setup;
@@ -69,6 +70,11 @@ pub trait Workload {
 
     /// Returns the file that names a volume outside the state, once the processes have written to it.
     fn unsaved_volume_file(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Returns the size beyond which a mount refuses the processes' writes.
+    fn size_limit(&self) -> Option<SizeLimit> {
         None
     }
 

@@ -22,6 +22,7 @@
 //! | `locks` | keeps processes that bypass the mount from the files in use |
 //! | `overlay` | keeps overlayfs from splitting a file during a mount |
 //! | `deletions` | lets a change on a full disk wait for the space of deleted files |
+//! | `quota`, `usage` | keep the files within a size |
 //! | `reads`, `listings` | read files and directories |
 //! | `caller` | gives a serving thread the identity of the calling process |
 //! | `flusher` | the helper process that writes the command's mapped pages through the mount |
@@ -46,10 +47,12 @@ mod mountinfo;
 mod nodes;
 mod overlay;
 mod passthrough;
+mod quota;
 mod reads;
 mod replies;
 mod requests;
 mod service;
+mod usage;
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -74,8 +77,11 @@ use self::gate::Gate;
 use self::inodes::Inodes;
 pub use self::overlay::copy_up_links;
 use self::passthrough::Passthrough;
+use self::quota::Quota;
+pub use self::quota::SizeLimit;
 use self::requests::{OnWriteError, Requests};
 pub use self::service::run as serve;
+pub use self::usage::Usage;
 
 /// Number of serving threads. Two remain for other requests while the disk is slow to sync. `fuser` allocates a
 /// buffer of 16 MiB for each.
@@ -112,24 +118,26 @@ impl Mount {
         watch: Option<Arc<Watch>>,
         fsyncs: Option<Arc<Fsyncs>>,
         on_write_error: OnWriteError,
+        size_limit: Option<SizeLimit>,
     ) -> Result<Self, FileFault> {
         let fault = |error: io::Error| FileFault::new("mount", path, &error);
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         let below = Arc::new(below);
         let inodes = Arc::new(Inodes::new(below.clone(), limit).map_err(fault)?);
+        let quota = size_limit.map(|limit| Quota::new(below.clone(), limit)).transpose().map_err(fault)?;
+        let files = Passthrough::new(inodes.clone(), tracker, quota);
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|error| fault(error.into()))?);
         let (attachment, device) = Attachment::new(path, &below)?;
         let mut mount =
             Self { attachment, gate: Arc::default(), inodes, fsyncs, kernel: None, stop, closed: Once::new() };
-        mount.serve(device, tracker, on_write_error).and_then(|()| mount.watch(watch)).map_err(fault)?;
+        mount.serve(device, files, on_write_error).and_then(|()| mount.watch(watch)).map_err(fault)?;
         Ok(mount)
     }
 
-    fn serve(&mut self, device: OwnedFd, tracker: Arc<Tracker>, on_write_error: OnWriteError) -> io::Result<()> {
+    fn serve(&mut self, device: OwnedFd, files: Passthrough, on_write_error: OnWriteError) -> io::Result<()> {
         #[cfg(target_env = "gnu")]
         allocator::map_large_buffers();
-        let files = Passthrough::new(self.inodes.clone(), tracker);
         let requests =
             Requests::new(self.gate.clone(), self.inodes.clone(), files, self.fsyncs.clone(), on_write_error);
         let mut config = Config::default();

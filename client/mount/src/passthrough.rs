@@ -13,7 +13,7 @@ use cairn_store::disk::FsType;
 use cairn_store::proc::descriptor_path;
 use fuser::TimeOrNow;
 use rustix::fs::{
-    self, AtFlags, CWD, FallocateFlags, FileType, Gid, Mode, OFlags, RenameFlags, Timespec, Timestamps, Uid,
+    self, AtFlags, CWD, FallocateFlags, FileType, Gid, Mode, OFlags, RenameFlags, StatVfs, Timespec, Timestamps, Uid,
     XattrFlags,
 };
 use rustix::io::Errno;
@@ -22,6 +22,7 @@ use super::caller::{self, Caller};
 use super::descriptors::Access;
 use super::inodes::{Inodes, inode_of};
 use super::nodes::{Id, Name, ROOT};
+use super::quota::Quota;
 
 /// The extended attribute that holds the ACL of a file.
 pub(super) const ACCESS_ACL: &str = "system.posix_acl_access";
@@ -55,14 +56,27 @@ pub(super) struct Attributes {
 pub(super) struct Passthrough {
     inodes: Arc<Inodes>,
     tracker: Arc<Tracker>,
+    quota: Option<Quota>,
     /// Whether a write sets the times of its file before it returns.
     has_local_times: bool,
 }
 
 impl Passthrough {
-    pub(super) fn new(inodes: Arc<Inodes>, tracker: Arc<Tracker>) -> Self {
+    pub(super) fn new(inodes: Arc<Inodes>, tracker: Arc<Tracker>, quota: Option<Quota>) -> Self {
         let has_local_times = inodes.file(ROOT, Access::Path).and_then(FsType::of).is_ok_and(FsType::has_local_times);
-        Self { inodes, tracker, has_local_times }
+        Self { inodes, tracker, quota, has_local_times }
+    }
+
+    pub(super) fn describe_disk(&self, file: &File) -> Result<StatVfs> {
+        let disk = fs::fstatvfs(file)?;
+        let Some(quota) = &self.quota else { return Ok(disk) };
+        quota.restrict(disk, self.tracker.change_count())
+    }
+
+    fn check_quota(&self, id: Id, offset: u64, length: u64) -> Result<()> {
+        let Some(quota) = &self.quota else { return Ok(()) };
+        let file = self.inodes.file(id, Access::Write)?;
+        quota.admit(&file, offset..offset.saturating_add(length), self.tracker.change_count())
     }
 
     /// Runs an operation that may change the size or the modification time of `file`.
@@ -160,12 +174,16 @@ impl Passthrough {
 
     /// Writes `data`, or as much of it as fits on the disk. Returns the number of bytes.
     pub(super) fn write(&self, caller: Caller, id: Id, offset: u64, data: &[u8]) -> Result<usize> {
+        self.check_quota(id, offset, data.len() as u64)?;
         self.write_all(caller, id, offset, data)
             .or_else(|_| self.write_with(caller, id, offset, data, File::write_at))
     }
 
     /// Writes mapped pages back. The kernel would take a short write for a complete one.
     pub(super) fn write_back(&self, id: Id, offset: u64, data: &[u8]) -> Result<usize> {
+        if let Some(quota) = &self.quota {
+            quota.count(&*self.inodes.file(id, Access::Write)?, offset..offset.saturating_add(data.len() as u64))?;
+        }
         self.write_all(Caller::agent(), id, offset, data)
     }
 
@@ -194,6 +212,9 @@ impl Passthrough {
         let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
         if !(zeroing | FallocateFlags::KEEP_SIZE).contains(mode) {
             return Err(Errno::OPNOTSUPP.into());
+        }
+        if !mode.contains(FallocateFlags::PUNCH_HOLE) {
+            self.check_quota(id, offset, length)?;
         }
         let file = self.inodes.file(id, Access::Write)?;
         let changing = self.begin_attributes(caller, id)?;

@@ -415,7 +415,7 @@ impl Filesystem for Requests {
     }
 
     fn statfs(&self, _: &Request, id: INodeNo, reply: ReplyStatfs) {
-        replies::statfs(reply, self.inspect(id, |file| Ok(fs::fstatvfs(file)?)));
+        replies::statfs(reply, self.inspect(id, |file| self.files.describe_disk(file)));
     }
 
     fn getxattr(&self, _: &Request, id: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {

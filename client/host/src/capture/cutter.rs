@@ -11,6 +11,7 @@ use cairn_client_agent::machine::{Capture, Cut};
 use cairn_client_cut::{Dropped, Handles, Limit, LoadedPages, Mirror, Source, Survey};
 use cairn_client_guard::messages::PauseEnd;
 use cairn_client_guard::pauser::{PausedTime, Pauser};
+use cairn_client_mount::SizeLimit;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::{Cause, Fault, FileFault};
 use rustix::io::Errno;
@@ -47,6 +48,7 @@ pub(crate) struct CaptureSetup {
     pub(crate) needs_images: bool,
     /// Whether a command writes the snapshots.
     pub(crate) has_snapshot: bool,
+    pub(crate) size_limit: Option<SizeLimit>,
 }
 
 /// The cuts of one ownership.

@@ -146,6 +146,7 @@ impl MountedState {
                 watch,
                 state.fsyncs.clone(),
                 on_write_error,
+                state.reader.setup.size_limit.clone(),
             )?;
             *lock(&state.mount) = Some(Arc::new(mount));
             Ok(())
