@@ -152,9 +152,10 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     dir.set_cached(false).map_err(Report::io("cannot take over the volume's local files"))?;
     plugin.set_involved(has_run);
     let fences = args.fence || spec.parameters.has_mount;
+    let size_limit = spec.parameters.enforces_size.then(|| plugin.size());
     let head_start = &HeadStart::new(&client, &spec.name, &home.node);
     let application = Application {
-        workload: PodWorkload { pods, fences, endpoints: &home.endpoints, plugin, head_start },
+        workload: PodWorkload { pods, fences, size_limit, endpoints: &home.endpoints, plugin, head_start },
         hooks: HookCommands::default(),
         pause_max: spec.parameters.pause_max,
         owner: Owner::default(),

@@ -189,18 +189,27 @@ impl Api {
 
     /// Creates an object. Returns `false` if it exists, or its namespace does not.
     pub(super) async fn create<T: Resource>(&self, namespace: &str, object: &Value) -> Result<bool, Error> {
-        self.change(self.request::<T>(Method::POST, namespace, "", &[]), "application/json", object).await
+        self.change(self.request::<T>(Method::POST, namespace, &[], &[]), "application/json", object).await
     }
 
     /// Applies a JSON merge patch. Returns `false` if the object has changed since it was read.
-    pub(super) async fn patch<T: Resource>(&self, object: &T, mut patch: Value) -> Result<bool, Error> {
+    pub(super) async fn patch<T: Resource>(&self, object: &T, patch: Value) -> Result<bool, Error> {
+        self.patch_part(object, "", patch).await
+    }
+
+    /// Works like [`Api::patch`], for the fields of the status.
+    pub(super) async fn patch_status<T: Resource>(&self, object: &T, status: Value) -> Result<bool, Error> {
+        self.patch_part(object, "status", json!({ "status": status })).await
+    }
+
+    async fn patch_part<T: Resource>(&self, object: &T, part: &str, mut patch: Value) -> Result<bool, Error> {
         let metadata = object.metadata();
         if let Some(fields) = patch.as_object_mut()
             && let Value::Object(fields) = fields.entry("metadata").or_insert_with(|| json!({}))
         {
             fields.insert("resourceVersion".into(), json!(metadata.resource_version));
         }
-        let request = self.request::<T>(Method::PATCH, &metadata.namespace, &metadata.name, &[]);
+        let request = self.request::<T>(Method::PATCH, &metadata.namespace, &[&metadata.name, part], &[]);
         self.change(request, "application/merge-patch+json", &patch).await
     }
 
@@ -213,7 +222,7 @@ impl Api {
     pub(super) async fn delete<T: Resource>(&self, object: &ObjectRef, deletion: Deletion) -> Result<bool, Error> {
         let grace = (deletion == Deletion::Forced).then_some(0);
         let options = json!({ "preconditions": { "uid": object.uid }, "gracePeriodSeconds": grace });
-        let request = self.request::<T>(Method::DELETE, &object.namespace, &object.name, &[]);
+        let request = self.request::<T>(Method::DELETE, &object.namespace, &[&object.name], &[]);
         self.change(request, "application/json", &options).await
     }
 
@@ -225,7 +234,7 @@ impl Api {
     ) -> Result<Response, Error> {
         let mut retries = 0..THROTTLED_RETRIES_MAX;
         loop {
-            match self.send(self.request::<T>(Method::GET, namespace, name, query)).await {
+            match self.send(self.request::<T>(Method::GET, namespace, &[name], query)).await {
                 Err(error) if error.is_throttled() && retries.next().is_some() => {}
                 response => return response,
             }
@@ -239,12 +248,12 @@ impl Api {
         }
     }
 
-    /// Starts a request. An empty `namespace` means the whole cluster, and an empty `name` the collection.
+    /// Starts a request. An empty `namespace` means the whole cluster, and an empty `object` the collection.
     fn request<T: Resource>(
         &self,
         method: Method,
         namespace: &str,
-        name: &str,
+        object: &[&str],
         query: &[(&str, &str)],
     ) -> RequestBuilder {
         let mut url = self.server.clone();
@@ -253,7 +262,7 @@ impl Api {
             if !namespace.is_empty() {
                 path.extend(["namespaces", namespace]);
             }
-            path.push(T::PLURAL).extend(Some(name).filter(|name| !name.is_empty()));
+            path.push(T::PLURAL).extend(object.iter().filter(|part| !part.is_empty()));
         }
         for (key, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
             url.query_pairs_mut().append_pair(key, value);

@@ -3,12 +3,13 @@
 //! They run on each host whose node is a voter, so on at most five. There is no election to wait for when one of these
 //! hosts fails. Every action is idempotent and conditional, so several hosts may attempt it.
 //!
-//! - `provision`: creates a volume for each claim; `reclaim`: deletes released volumes;
+//! - `provision`: creates a volume for each claim; `expansion`: grows it; `reclaim`: deletes it;
 //! - `failover`: moves pods off failed hosts; `hosts`: labels, ends taints, and replaces lost members;
 //! - `context`: the clients and caches that they share; `attempts`: their back-off.
 
 mod attempts;
 mod context;
+mod expansion;
 mod failover;
 mod hosts;
 mod provision;
@@ -36,6 +37,7 @@ pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bo
             () = await_role(cairn, &member, false) => tracing::info!("this node is no longer a voter"),
             never = context.follow() => return never,
             never = provision::run(&context) => return never,
+            never = expansion::run(&context) => return never,
             never = reclaim::run(&context) => return never,
             never = hosts::run(&context) => return never,
             never = failover::run(&context, evict) => return never,

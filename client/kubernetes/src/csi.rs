@@ -9,13 +9,13 @@ use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 use nix::mount::MsFlags;
 use prost::Message;
-use rustix::fs::StatVfs;
 
 use super::grpc::{Code, Server, Service, Status};
 use super::handle::Kubernetes;
 use super::parameters;
 use super::rollout::AwaitedBudgets;
-use super::volumes::{Volumes, moved_aside, orphans, pruning};
+use super::room::{ENTRIES_MAX, Room};
+use super::volumes::{Volumes, exchange, moved_aside, orphans, pruning};
 use crate::agent::directory::Pod;
 use crate::agent::spec::Spec;
 use messages::{
@@ -73,6 +73,7 @@ pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Ou
         never = server.serve(&plugin) => match never {},
         never = registrar.serve(&plugin) => match never {},
         never = orphans::keep_moving(&plugin.volumes, &plugin.node), if may_evict => match never {},
+        never = exchange::run(&plugin.volumes) => match never {},
         never = pruning::keep_pruning(&plugin.volumes) => match never {},
         never = moved_aside::keep_reporting(&plugin.volumes) => match never {},
     }
@@ -125,8 +126,8 @@ impl Service for NodePlugin {
                 self.volumes.unstage(&name(&decode::<VolumeAtPath>(request)?.volume)?).await?
             }
             "/csi.v1.Node/NodeGetVolumeStats" => {
-                let disk = self.volumes.disk(&name(&decode::<VolumeAtPath>(request)?.volume)?)?;
-                return Ok(stats(&disk).encode_to_vec());
+                let (size, room) = self.volumes.measurement(&name(&decode::<VolumeAtPath>(request)?.volume)?)?;
+                return Ok(stats(size, room).encode_to_vec());
             }
             _ => return Err(Code::Unimplemented.because(format!("{method} is not offered"))),
         }
@@ -197,15 +198,15 @@ fn mount_flags(capability: Option<VolumeCapability>) -> Result<MsFlags, Status> 
     parameters::mount_flags(&mount.options).map_err(invalid)
 }
 
-/// Reports the host's disk, because that is the only limit of a volume.
-fn stats(disk: &StatVfs) -> Stats {
-    let usage = |unit, size: u64, counts: [u64; 3]| {
-        let [total, free, available] =
-            counts.map(|count| i64::try_from(count.saturating_mul(size)).unwrap_or(i64::MAX));
-        Usage { available, total, used: total - free, unit }
+/// Reports a volume against its size. A full host also lowers the available bytes, so that the usual alerts fire.
+fn stats(size: u64, room: Room) -> Stats {
+    let usage = |unit, total: u64, used: u64, free: u64| {
+        let [total, used, available] =
+            [total, used, total.saturating_sub(used).min(free)].map(|count| i64::try_from(count).unwrap_or(i64::MAX));
+        Usage { available, total, used, unit }
     };
-    let bytes = usage(messages::BYTES, disk.f_frsize, [disk.f_blocks, disk.f_bfree, disk.f_bavail]);
-    Stats { usage: vec![bytes, usage(messages::INODES, 1, [disk.f_files, disk.f_ffree, disk.f_favail])] }
+    let bytes = usage(messages::BYTES, size, room.usage.bytes, room.free);
+    Stats { usage: vec![bytes, usage(messages::INODES, ENTRIES_MAX, room.usage.entries, ENTRIES_MAX)] }
 }
 
 #[cfg(test)]

@@ -14,6 +14,11 @@ pub(super) const USED_ANNOTATION: &str = "csi.cairn.internal/used";
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Annotation with which an operator gives up the changes to a PersistentVolume that its host fails to save.
 pub(super) const DISCARD_ANNOTATION: &str = "csi.cairn.internal/discard";
+/// Annotation of a PersistentVolume with the host on which pods can use it now.
+pub(super) const HOST_ANNOTATION: &str = "csi.cairn.internal/host";
+/// Annotations of a PersistentVolume that count the requested saves, and those that its host has completed.
+pub(super) const SAVE_WANTED_ANNOTATION: &str = "csi.cairn.internal/save-wanted";
+pub(super) const SAVE_DONE_ANNOTATION: &str = "csi.cairn.internal/save-done";
 /// Taint of a failed host.
 pub(super) const TAINT: &str = "csi.cairn.internal/lease-expired";
 /// Finalizer that keeps a PersistentVolume until its reclaim policy has been applied.

@@ -1,5 +1,7 @@
 //! The fields of Kubernetes objects that Cairn reads. Objects are changed by patches, so other fields are never lost.
 
+mod quantity;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::SystemTime;
@@ -9,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub(super) use self::quantity::Storage;
 use super::names::{DRIVER, TAINT, segment_of};
 use super::parameters::{self, Parameters};
 
@@ -86,6 +89,11 @@ impl Metadata {
         self.annotations.get(key).map(String::as_str)
     }
 
+    /// Returns the number in an annotation, or 0.
+    pub(super) fn counter(&self, key: &str) -> u64 {
+        self.annotation(key).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
     pub(super) fn is_terminating(&self) -> bool {
         self.deletion_timestamp.is_some()
     }
@@ -105,6 +113,7 @@ pub(super) struct Object<Spec> {
 pub(super) struct Status {
     pub(super) phase: String,
     last_phase_transition_time: Option<String>,
+    capacity: Storage,
     conditions: Vec<Value>,
     addresses: Vec<Value>,
 }
@@ -136,10 +145,23 @@ pub(super) struct ClaimSpec {
     pub(super) volume_attributes_class_name: String,
     pub(super) volume_mode: String,
     pub(super) volume_name: String,
-    pub(super) resources: Value,
+    pub(super) resources: Resources,
     pub(super) selector: Option<Value>,
     /// Also set by the API server for a claim with a `dataSource`.
     pub(super) data_source_ref: Option<Value>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Resources {
+    pub(super) requests: Storage,
+}
+
+impl Claim {
+    /// Returns whether a bound claim requests more than it has.
+    pub(super) fn must_grow(&self) -> bool {
+        self.status.phase == "Bound" && self.spec.resources.requests.bytes() > self.status.capacity.bytes()
+    }
 }
 
 /// A PersistentVolume.
@@ -148,6 +170,7 @@ pub(super) type Volume = Object<VolumeSpec>;
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct VolumeSpec {
+    pub(super) capacity: Storage,
     pub(super) claim_ref: Option<ObjectRef>,
     pub(super) persistent_volume_reclaim_policy: String,
     csi: Value,

@@ -15,8 +15,8 @@ use nix::mount::MsFlags;
 
 /// The attribute that lets a volume start empty if its name has no version.
 pub(crate) const CREATE: &str = "create";
-const KNOWN: &str =
-    "every, replicas, keep, keepWithin, keepHourly, keepDaily, keepDeleted, lease, capture, sync and pauseMax";
+const KNOWN: &str = "every, replicas, keep, keepWithin, keepHourly, keepDaily, keepDeleted, lease, capture, sync, \
+                     enforceSize and pauseMax";
 /// Shortest lease. The fence needs a tenth of it, and an election half.
 const LEASE_MIN: Duration = Duration::from_secs(5);
 
@@ -45,14 +45,14 @@ pub(crate) fn parse(given: &BTreeMap<String, String>) -> Result<Parameters, Stri
     for (key, value) in given.iter().filter(|(key, _)| !key.contains("kubernetes.io/") && !key.contains("k8s.io/")) {
         set(&mut parameters, key, value).map_err(|why| format!("invalid parameter {key}: {value:?}: {why}"))?;
     }
-    if parameters.is_synced {
-        if given.contains_key("capture") && !parameters.has_mount {
-            return Err("the parameter sync implies capture: mount; omit capture".into());
+    for (key, needs_mount) in [("sync", parameters.is_synced), ("enforceSize", parameters.enforces_size)] {
+        if needs_mount && given.contains_key("capture") && !parameters.has_mount {
+            return Err(format!("the parameter {key} implies capture: mount; omit capture"));
         }
-        if parameters.replicas == Some(0) {
-            return Err("the parameter sync needs a copy on another node; omit replicas".into());
-        }
-        parameters.has_mount = true;
+        parameters.has_mount |= needs_mount;
+    }
+    if parameters.is_synced && parameters.replicas == Some(0) {
+        return Err("the parameter sync needs a copy on another node; omit replicas".into());
     }
     Ok(parameters)
 }
@@ -76,6 +76,7 @@ fn set(parameters: &mut Parameters, key: &str, value: &str) -> Result<(), String
         "pauseMax" => parameters.pause_max = duration::within(value, PAUSE_MIN..=PAUSE_MAX)?,
         "capture" => parameters.has_mount = is_first(value, ["mount", "pause"])?,
         "sync" => parameters.is_synced = is_first(value, ["true", "false"])?,
+        "enforceSize" => parameters.enforces_size = is_first(value, ["true", "false"])?,
         CREATE => parameters.may_create = is_first(value, ["true", "false"])?,
         _ => return Err(format!("the known parameters are {KNOWN}")),
     }
@@ -119,6 +120,7 @@ mod tests {
             ("capture=closed", "\"mount\" or \"pause\""),
             ("sync=yes", "\"true\" or \"false\""),
             ("sync=true capture=pause", "omit capture"),
+            ("enforceSize=true capture=pause", "enforceSize implies"),
             ("sync=true replicas=0", "omit replicas"),
         ] {
             let message = parsed(text).unwrap_err();

@@ -6,12 +6,15 @@
 //! - `evictions`: deletes the pods that a guard has evicted, and stands in for a dead guard;
 //! - `first_use`: lets a volume start empty only once; `orphans`: ends deleted pods if the kubelet is dead;
 //! - `moved_aside`: reports the unsaved files that volumes have left here; `abandonment`: gives up a last save;
+//! - `meter`: measures a volume; `exchange`: follows and annotates its PersistentVolume;
 //! - `pruning`: deletes the saved files and the directories of volumes that have left.
 
 mod abandonment;
 mod demand;
 mod evictions;
+pub(super) mod exchange;
 mod first_use;
+mod meter;
 pub(super) mod moved_aside;
 pub(super) mod orphans;
 pub(super) mod pruning;
@@ -30,7 +33,6 @@ use cairn_client_guard::gate::InCharge;
 use cairn_client_protocol::lease::Moment;
 use cairn_store::name::Name;
 use nix::mount::MsFlags;
-use rustix::fs::{StatVfs, statvfs};
 use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, timeout};
 
@@ -43,6 +45,7 @@ use crate::agent::pods::Pods;
 use crate::agent::spec::{POD_GRACE, Spec};
 use crate::agent::target;
 use crate::names::DISCARD_ANNOTATION;
+use crate::room::Room;
 use demand::Condition;
 use supervisor::{Shared, Supervisor};
 
@@ -103,7 +106,8 @@ impl Volumes {
         if pods.dir.spec().ok().as_ref() != Some(&spec) {
             pods.dir.set_staged(&spec)?;
         }
-        let (condition, receiver) = watch::channel(Condition::default());
+        let size = exchange::size_of(&self.shared.kube, &spec.name);
+        let (condition, receiver) = watch::channel(Condition { size, ..Condition::default() });
         condition.send_modify(change);
         staged.insert(spec.name.clone(), condition.clone());
         tokio::spawn(Supervisor { shared: Arc::clone(&self.shared), spec, pods, condition }.run());
@@ -199,13 +203,12 @@ impl Volumes {
         Err(Code::Aborted.because(unsaved(name, &condition.borrow())))
     }
 
-    /// Returns the size and the use of the disk that holds a volume.
-    pub(super) fn disk(&self, name: &Name) -> Result<StatVfs, Status> {
-        let dir = self.dir(name);
-        if !dir.is_staged() {
-            return Err(Code::NotFound.because(format!("{name} is not staged on this host")));
-        }
-        statvfs(dir.path()).map_err(io::Error::from).map_err(failed("examine the disk"))
+    /// Returns a volume's size in bytes, and its last measurement.
+    pub(super) fn measurement(&self, name: &Name) -> Result<(u64, Room), Status> {
+        let condition = self.shared.staged().get(name).map(|condition| condition.borrow().clone());
+        let Condition { size, room, .. } =
+            condition.ok_or_else(|| Code::NotFound.because(format!("{name} is not staged on this host")))?;
+        size.zip(room).ok_or_else(|| Code::Aborted.because(format!("{name} has not been measured yet")))
     }
 
     /// Returns the namespaces of the pods that [`Volumes::stop`] restarts.

@@ -12,6 +12,7 @@ use cairn_client_agent::driver::Orders;
 use cairn_client_agent::host::MachineStep;
 use cairn_client_agent::machine::{Event, Here, Note, Order, Topic};
 use cairn_client_guard::messages::socket_at_stdin;
+use cairn_client_mount::SizeLimit;
 use cairn_client_protocol::status_file::Stage;
 use cairn_store::node::NodeName;
 use futures::future::LocalBoxFuture;
@@ -39,6 +40,8 @@ pub(crate) enum Request {
     /// Save the volume, release it and exit.
     Leave,
     Save,
+    /// The volume has this size, in bytes.
+    Resize(u64),
 }
 
 /// A message to the plugin.
@@ -107,6 +110,7 @@ pub(super) struct Plugin {
     started: Notify,
     save_requested: Notify,
     saved_until: Cell<Duration>,
+    size: watch::Sender<u64>,
 }
 
 impl Plugin {
@@ -122,6 +126,7 @@ impl Plugin {
             started: Notify::new(),
             save_requested: Notify::new(),
             saved_until: Cell::default(),
+            size: watch::Sender::new(u64::MAX),
         };
         Ok((plugin, requests))
     }
@@ -133,6 +138,7 @@ impl Plugin {
             match serde_json::from_str(&line) {
                 Ok(Request::Leave) => self.progress.send_modify(|progress| progress.is_asked_to_leave = true),
                 Ok(Request::Save) => self.save_requested.notify_one(),
+                Ok(Request::Resize(bytes)) => self.size.send_modify(|size| *size = bytes),
                 Err(_) => return,
             }
         }
@@ -148,6 +154,10 @@ impl Plugin {
 
     pub(super) fn set_involved(&self, is_involved: bool) {
         self.progress.send_modify(|progress| progress.is_involved = is_involved);
+    }
+
+    pub(super) fn size(&self) -> SizeLimit {
+        self.size.subscribe()
     }
 
     pub(super) fn orders(&self) -> impl Orders {

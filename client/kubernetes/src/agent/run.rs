@@ -10,6 +10,7 @@ use cairn_client_agent::machine::Note;
 use cairn_client_guard::link::GuardLink;
 use cairn_client_guard::messages::AgentMessage;
 use cairn_client_host::workload::{Launch, Workload};
+use cairn_client_mount::SizeLimit;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::proc::OWN_PROGRAM;
 use tokio::process::Command;
@@ -27,6 +28,7 @@ pub(super) struct PodWorkload<'a> {
     pub(super) pods: Pods,
     /// Whether the pods are killed when the lease ends.
     pub(super) fences: bool,
+    pub(super) size_limit: Option<SizeLimit>,
     pub(super) endpoints: &'a [String],
     pub(super) plugin: &'a Plugin,
     pub(super) head_start: &'a HeadStart<'a>,
@@ -73,6 +75,10 @@ impl<'a> Workload for PodWorkload<'a> {
 
     fn folder(&self) -> &Path {
         self.pods.dir.path()
+    }
+
+    fn size_limit(&self) -> Option<SizeLimit> {
+        self.size_limit.clone()
     }
 
     async fn check_claim(&self) -> Result<(), Fault> {

@@ -38,6 +38,8 @@ pub(crate) struct Parameters {
     pub(crate) has_mount: bool,
     /// Whether each fsync waits for a commit. Implies `has_mount`.
     pub(crate) is_synced: bool,
+    /// Whether writes fail beyond the volume's size. Implies `has_mount`.
+    pub(crate) enforces_size: bool,
     /// Whether the volume starts empty if its name has no version, and no pod has used it yet.
     pub(crate) may_create: bool,
     /// Time for which the data outlives its claim under the policy `Delete`.
@@ -55,6 +57,7 @@ impl Default for Parameters {
             pause_max: Duration::from_secs(2),
             has_mount: false,
             is_synced: false,
+            enforces_size: false,
             may_create: false,
             keep_deleted: None,
         }

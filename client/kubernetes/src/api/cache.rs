@@ -88,7 +88,7 @@ impl<T: Resource> Cache<T> {
             ("timeoutSeconds", seconds.as_str()),
             ("resourceVersion", version.as_str()),
         ];
-        let request = api.request::<T>(Method::GET, "", "", &query).timeout(WATCH_DURATION + REQUEST_TIMEOUT);
+        let request = api.request::<T>(Method::GET, "", &[], &query).timeout(WATCH_DURATION + REQUEST_TIMEOUT);
         let mut response = api.send(request).await?;
         let mut buffer = Vec::new();
         while read_more(&mut response, &mut buffer).await? {

@@ -23,7 +23,7 @@ pub(super) struct Context<'a> {
     pub(super) kube: &'a Kubernetes,
     pub(super) api: &'a Api,
     pub(super) cairn: &'a Client,
-    /// The claims that are unbound or being deleted.
+    /// The claims that are unbound, growing or being deleted.
     pub(super) claims: Cache<Claim>,
     /// Cairn's storage classes.
     pub(super) classes: Cache<Class>,
@@ -38,7 +38,9 @@ impl<'a> Context<'a> {
             kube,
             api: kube.api(),
             cairn,
-            claims: Cache::new(|claim: &Claim| claim.spec.volume_name.is_empty() || claim.metadata.is_terminating()),
+            claims: Cache::new(|claim: &Claim| {
+                claim.spec.volume_name.is_empty() || claim.must_grow() || claim.metadata.is_terminating()
+            }),
             classes: Cache::new(|class: &Class| class.provisioner == DRIVER),
             volumes: kube.volumes(),
             hosts: Cache::new(|_| true),

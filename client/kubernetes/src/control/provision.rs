@@ -77,7 +77,7 @@ fn volume_for(claim: &Claim, class: &Class) -> Result<Value, String> {
         },
         "spec": {
             "accessModes": claim.spec.access_modes,
-            "capacity": { "storage": claim.spec.resources.pointer("/requests/storage") },
+            "capacity": claim.spec.resources.requests,
             "claimRef": {
                 "apiVersion": "v1",
                 "kind": "PersistentVolumeClaim",

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::room::Room;
+
 /// Time after the kubelet's last request for which a volume without pods stays. It covers a call and the longest delay
 /// before the next one. A kubelet that has restarted may never unstage the volume.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
@@ -24,8 +26,14 @@ pub(super) struct Condition {
     pub(super) trouble: Option<String>,
     /// Time since the boot at which a save was last requested.
     pub(super) save_requested_at: Duration,
+    /// Number of the last save that the control loops have requested.
+    pub(super) save_number: u64,
     /// Time since the boot before which a version has every write.
     pub(super) saved_until: Duration,
+    /// Capacity of the PersistentVolume, in bytes. `None` until the API server has replied.
+    pub(super) size: Option<u64>,
+    /// The last measurement.
+    pub(super) room: Option<Room>,
 }
 
 /// The other inputs of the decision.

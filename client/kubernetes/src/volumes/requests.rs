@@ -17,16 +17,20 @@ pub(super) struct Requests {
     socket: OwnedWriteHalf,
     /// The last [`Condition::save_requested_at`] that was sent, and the time of that.
     save: Option<(Duration, Instant)>,
+    size: Option<u64>,
 }
 
 impl Requests {
     pub(super) fn new(socket: OwnedWriteHalf) -> Self {
-        Self { socket, save: None }
+        Self { socket, save: None, size: None }
     }
 
     /// Sends the requests that the volume's condition calls for.
     pub(super) async fn follow(&mut self, condition: &watch::Sender<Condition>) {
         let condition = condition.borrow().clone();
+        if let Some(size) = condition.size.filter(|size| self.size.replace(*size) != Some(*size)) {
+            self.send(Request::Resize(size)).await;
+        }
         self.save.take_if(|(at, sent)| *at != condition.save_requested_at || sent.elapsed() >= SAVE_REPEAT_AFTER);
         if condition.owes_save() && self.save.is_none() {
             self.save = Some((condition.save_requested_at, Instant::now()));

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::demand::{Circumstances, Condition, Step};
 use super::evictions::{Evictions, reference};
 use super::requests::Requests;
-use super::{abandonment, first_use};
+use super::{abandonment, first_use, meter};
 use crate::agent::plugin::{Notice, Reason, Request};
 use crate::agent::pods::Pods;
 use crate::agent::spec::Spec;
@@ -79,6 +79,7 @@ impl Supervisor {
         let evictions = Evictions { shared: &self.shared, spec: &self.spec, pods: &self.pods };
         tokio::select! {
             () = self.run_agents() => {}
+            never = meter::keep_measuring(&self) => match never {},
             never = evictions.keep_deleting() => match never {},
             never = evictions.stand_in_for_guard(self.shared.fencing) => match never {},
         }

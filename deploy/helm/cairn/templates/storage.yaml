@@ -23,6 +23,7 @@ metadata:
   {{- end }}
 provisioner: csi.cairn.internal
 reclaimPolicy: {{ .reclaimPolicy }}
+allowVolumeExpansion: true
 # Every member can serve every volume.
 volumeBindingMode: Immediate
 {{- with .parameters }}
