@@ -5,6 +5,7 @@
 //!
 //! - `provision`: creates a volume for each claim; `expansion`: grows it; `reclaim`: deletes it;
 //! - `failover`: moves pods off failed hosts; `hosts`: labels, ends taints, and replaces lost members;
+//! - `reservations`: keeps all pods of a volume on one host;
 //! - `context`: the clients and caches that they share; `attempts`: their back-off.
 
 mod attempts;
@@ -14,6 +15,7 @@ mod failover;
 mod hosts;
 mod provision;
 mod reclaim;
+mod reservations;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -39,6 +41,7 @@ pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bo
             never = provision::run(&context) => return never,
             never = expansion::run(&context) => return never,
             never = reclaim::run(&context) => return never,
+            never = reservations::run(&context) => return never,
             never = hosts::run(&context) => return never,
             never = failover::run(&context, evict) => return never,
         }

@@ -4,6 +4,8 @@
 pub(super) const DRIVER: &str = "csi.cairn.internal";
 /// Label of the hosts that are members. Volumes require the value `true`, which is `down` while the node is down.
 pub(super) const MEMBER_LABEL: &str = "csi.cairn.internal/member";
+/// Start of the label that keeps the pods of one volume off a host, while another host has that volume.
+pub(super) const ELSEWHERE_PREFIX: &str = "elsewhere.csi.cairn.internal/";
 /// Annotation of a host that has lost its data directory. The value is the id of the member that it was.
 pub(super) const REPLACES_ANNOTATION: &str = "csi.cairn.internal/replaces";
 /// Annotation with which an operator keeps a host's next pod from starting its node.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(super) use self::quantity::Storage;
-use super::names::{DRIVER, TAINT, segment_of};
+use super::names::{DRIVER, ELSEWHERE_PREFIX, TAINT, segment_of};
 use super::parameters::{self, Parameters};
 
 /// A kind of object.
@@ -174,6 +174,7 @@ pub(super) struct VolumeSpec {
     pub(super) claim_ref: Option<ObjectRef>,
     pub(super) persistent_volume_reclaim_policy: String,
     csi: Value,
+    node_affinity: Value,
 }
 
 impl Volume {
@@ -191,6 +192,12 @@ impl Volume {
     pub(super) fn parameters(&self) -> Option<Parameters> {
         let attributes = self.spec.csi.get("volumeAttributes").map(BTreeMap::deserialize).transpose().ok()?;
         parameters::parse(&attributes.unwrap_or_default()).ok()
+    }
+
+    /// Returns the label with which hosts refuse this volume's pods. Volumes of release 0.3.0 have none.
+    pub(super) fn elsewhere_label(&self) -> Option<&str> {
+        let rules = self.spec.node_affinity.pointer("/required/nodeSelectorTerms/0/matchExpressions")?.as_array()?;
+        rules.iter().map(|rule| text(rule, "key")).find(|key| key.starts_with(ELSEWHERE_PREFIX))
     }
 
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {

@@ -8,7 +8,7 @@ use super::attempts::Attempts;
 use super::context::Context;
 use crate::api::Error;
 use crate::events::Event;
-use crate::names::{DRIVER, FINALIZER, MEMBER_LABEL, PROVISIONED_BY};
+use crate::names::{DRIVER, ELSEWHERE_PREFIX, FINALIZER, MEMBER_LABEL, PROVISIONED_BY};
 use crate::objects::{Claim, Class, Volume};
 use crate::parameters;
 
@@ -68,7 +68,10 @@ fn volume_for(claim: &Claim, class: &Class) -> Result<Value, String> {
     let reference = claim.metadata.reference();
     let mut attributes = class.parameters.clone();
     attributes.insert(parameters::CREATE.into(), "true".into());
-    let on_members = json!({ "matchExpressions": [{ "key": MEMBER_LABEL, "operator": "In", "values": ["true"] }] });
+    let on_members = json!({ "matchExpressions": [
+        { "key": MEMBER_LABEL, "operator": "In", "values": ["true"] },
+        { "key": format!("{ELSEWHERE_PREFIX}{}", reference.uid), "operator": "DoesNotExist" },
+    ] });
     Ok(json!({
         "metadata": {
             "name": format!("pvc-{}", reference.uid),
