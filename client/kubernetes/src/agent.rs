@@ -49,6 +49,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 use cairn_store::steering::{Retention, Rule};
 
+use crate::events::describe;
 use directory::VolumeDir;
 use head_start::HeadStart;
 use plugin::{Plugin, Reason};
@@ -59,7 +60,7 @@ use spec::Spec;
 pub use guard::{GuardArgs, run as guard};
 
 /// Mode of a new volume. As with an `emptyDir`, a pod can write to it as any user.
-const NEW_VOLUME_MODE: u32 = 0o777;
+pub(crate) const NEW_VOLUME_MODE: u32 = 0o777;
 /// Exit code of an agent that has found neither a version nor the files of an earlier run.
 pub(crate) const EXIT_NO_STATE: u8 = 100;
 
@@ -98,9 +99,8 @@ pub(crate) async fn run(globals: &Globals, args: AgentArgs) -> Result<u8, Report
         () = plugin.until_closed(requests) => Err(Report::internal("the node plugin has exited")),
         never = plugin.send_heartbeats() => match never {},
     };
-    if let Err(Report { message, hint, .. }) = &served {
-        let hint = hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
-        plugin.warn(Reason::AgentFailed, format!("{message}{hint}"));
+    if let Err(report) = &served {
+        plugin.warn(Reason::AgentFailed, describe(report));
     }
     served
 }

@@ -151,6 +151,9 @@ impl Api {
 
     /// Returns the current state of an object, or `None` if it does not exist.
     pub(super) async fn get<T: Resource>(&self, namespace: &str, name: &str) -> Result<Option<T>, Error> {
+        if name.is_empty() {
+            return Ok(None);
+        }
         match self.fetch::<T>(namespace, name, &[]).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => Ok(None),
             response => decode(response?).await.map(Some),
@@ -216,6 +219,19 @@ impl Api {
     /// Works like [`Api::patch`], for annotations. The value `null` removes one.
     pub(super) async fn annotate<T: Resource>(&self, object: &T, annotations: Value) -> Result<bool, Error> {
         self.patch(object, json!({ "metadata": { "annotations": annotations } })).await
+    }
+
+    /// Works like [`Api::patch`], and removes one finalizer.
+    pub(super) async fn finalize<T: Resource>(&self, object: &T, finalizer: &str) -> Result<bool, Error> {
+        let others: Vec<_> = object.metadata().finalizers.iter().filter(|other| *other != finalizer).collect();
+        self.patch(object, json!({ "metadata": { "finalizers": others } })).await
+    }
+
+    /// Returns whether an object is unchanged since it was read. Work outside Kubernetes has no other precondition.
+    pub(super) async fn is_current<T: Resource>(&self, object: &T) -> Result<bool, Error> {
+        let metadata = object.metadata();
+        let current = self.get::<T>(&metadata.namespace, &metadata.name).await?;
+        Ok(current.is_some_and(|current| current.metadata().resource_version == metadata.resource_version))
     }
 
     /// Deletes an object. Returns `false` if no object with that name and uid exists.

@@ -1,21 +1,25 @@
 //! The control loops, which act on the whole cluster.
 //!
 //! They run on each host whose node is a voter, so on at most five. There is no election to wait for when one of these
-//! hosts fails. Every action is idempotent and conditional, so several hosts may attempt it.
+//! hosts fails. Every action is idempotent and conditional, so several hosts may attempt it. Only the leader's
+//! host copies data.
 //!
 //! - `provision`: creates a volume for each claim; `expansion`: grows it; `reclaim`: deletes it;
+//! - `snapshots`: takes and deletes snapshots; `copy`: the one operation behind snapshots, restores and clones;
 //! - `failover`: moves pods off failed hosts; `hosts`: labels, ends taints, and replaces lost members;
 //! - `reservations`: keeps all pods of a volume on one host;
 //! - `context`: the clients and caches that they share; `attempts`: their back-off.
 
 mod attempts;
 mod context;
+mod copy;
 mod expansion;
 mod failover;
 mod hosts;
 mod provision;
 mod reclaim;
 mod reservations;
+mod snapshots;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -42,6 +46,7 @@ pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bo
             never = expansion::run(&context) => return never,
             never = reclaim::run(&context) => return never,
             never = reservations::run(&context) => return never,
+            never = snapshots::run(&context) => return never,
             never = hosts::run(&context) => return never,
             never = failover::run(&context, evict) => return never,
         }

@@ -45,11 +45,13 @@ impl Event {
 
     /// Returns a warning with an error's message and hint.
     pub(super) fn failure(reason: &'static str, report: &Report) -> Self {
-        match &report.hint {
-            Some(hint) => Self::warning(reason, format!("{}; {hint}", report.message)),
-            None => Self::warning(reason, &report.message),
-        }
+        Self::warning(reason, describe(report))
     }
+}
+
+/// Returns an error's message and hint as one line.
+pub(crate) fn describe(Report { message, hint, .. }: &Report) -> String {
+    hint.as_ref().map_or_else(|| message.clone(), |hint| format!("{message}; {hint}"))
 }
 
 /// The object that an event is about.

@@ -1,5 +1,8 @@
 //! The names that Cairn and Kubernetes use for each other's objects. They are stored, so they must never change.
 
+use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
+
 /// The CSI driver and provisioner.
 pub(super) const DRIVER: &str = "csi.cairn.internal";
 /// Label of the hosts that are members. Volumes require the value `true`, which is `down` while the node is down.
@@ -28,6 +31,10 @@ pub(super) const FINALIZER: &str = "csi.cairn.internal/reclaim";
 /// The Secret that records the creation of the cluster.
 pub(super) const CLUSTER_SECRET: &str = "cairn-cluster";
 
+/// Label of a segment with the uid of the claim or the snapshot for which it was last filled with a copy.
+pub(super) const COPY_LABEL: &str = "kubernetes-copy";
+
+pub(super) const SNAPSHOT_PREFIX: &str = "kubernetes-snapshots/";
 const SEGMENT_PREFIX: &str = "kubernetes/";
 /// Longest name of a member, in bytes. Kubernetes allows 253.
 const MEMBER_BYTES_MAX: usize = 63;
@@ -45,6 +52,18 @@ pub(super) fn segment_of(namespace: &str, claim: &str, uid: &str) -> String {
     format!("{SEGMENT_PREFIX}{namespace}/{claim:.160}/{uid:.8}")
 }
 
+/// Returns the name of a VolumeSnapshot's segment.
+pub(super) fn snapshot_of(namespace: &str, snapshot: &str, uid: &str) -> String {
+    format!("{SNAPSHOT_PREFIX}{namespace}/{snapshot:.160}/{uid:.8}")
+}
+
+/// Parses a handle, which an operator may have written.
+pub(super) fn parse(handle: &str) -> Result<Name, Report> {
+    let invalid =
+        |error| Report::invalid(format!("invalid handle {handle:?}: {error}"), "use a name that `cairn ls` shows");
+    handle.parse().map_err(invalid)
+}
+
 /// Returns the namespace and the name of the claim for which a segment was probably created.
 pub(super) fn claim_of(segment: &str) -> Option<(&str, &str)> {
     let mut parts = segment.strip_prefix(SEGMENT_PREFIX)?.split('/');
@@ -53,7 +72,6 @@ pub(super) fn claim_of(segment: &str) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use cairn_store::name::Name;
     use cairn_store::node::NodeName;
 
     use super::*;
@@ -62,6 +80,8 @@ mod tests {
     fn longest_names_of_kubernetes_give_valid_and_distinct_names() {
         let [first, second] = ["a", "b"].map(|end| member_of(&format!("{}{end}", "h".repeat(252))));
         assert!(first.parse::<NodeName>().is_ok() && first != second, "{first}");
-        assert!(segment_of(&"n".repeat(63), &"c".repeat(253), &"0".repeat(36)).parse::<Name>().is_ok());
+        for name_of in [segment_of, snapshot_of] {
+            assert!(parse(&name_of(&"n".repeat(63), &"c".repeat(253), &"0".repeat(36))).is_ok());
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The fields of Kubernetes objects that Cairn reads. Objects are changed by patches, so other fields are never lost.
 
 mod quantity;
+mod snapshots;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,11 +9,12 @@ use std::time::SystemTime;
 
 use cairn_store::name::Name;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 pub(super) use self::quantity::Storage;
-use super::names::{DRIVER, ELSEWHERE_PREFIX, TAINT, segment_of};
+pub(super) use self::snapshots::{Content, Snapshot};
+use super::names::{DRIVER, ELSEWHERE_PREFIX, TAINT, USED_ANNOTATION, segment_of};
 use super::parameters::{self, Parameters};
 
 /// A kind of object.
@@ -42,10 +44,12 @@ resources! {
     Budget: "apis/policy/v1", "poddisruptionbudgets";
     Claim: "api/v1", "persistentvolumeclaims";
     Class: "apis/storage.k8s.io/v1", "storageclasses";
+    Content: "apis/snapshot.storage.k8s.io/v1", "volumesnapshotcontents";
     Heartbeat: "apis/coordination.k8s.io/v1", "leases";
     Host: "api/v1", "nodes";
     Pod: "api/v1", "pods";
     Secret: "api/v1", "secrets";
+    Snapshot: "apis/snapshot.storage.k8s.io/v1", "volumesnapshots";
     StoredEvent: "api/v1", "events";
     Volume: "api/v1", "persistentvolumes";
 }
@@ -78,6 +82,14 @@ pub(super) struct Metadata {
     pub(super) finalizers: Vec<String>,
     pub(super) owner_references: Vec<ObjectRef>,
     deletion_timestamp: Option<String>,
+    /// Whether a claim was written with a source in a named namespace. By default, the API server drops such a source.
+    #[serde(rename = "managedFields", deserialize_with = "has_source_namespace")]
+    pub(super) had_source_namespace: bool,
+}
+
+fn has_source_namespace<'de, D: Deserializer<'de>>(managers: D) -> Result<bool, D::Error> {
+    let managers = Vec::<Value>::deserialize(managers)?;
+    Ok(managers.iter().any(|manager| manager.pointer("/fieldsV1/f:spec/f:dataSourceRef/f:namespace").is_some()))
 }
 
 impl Metadata {
@@ -148,7 +160,16 @@ pub(super) struct ClaimSpec {
     pub(super) resources: Resources,
     pub(super) selector: Option<Value>,
     /// Also set by the API server for a claim with a `dataSource`.
-    pub(super) data_source_ref: Option<Value>,
+    pub(super) data_source_ref: Option<DataSource>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct DataSource {
+    pub(super) api_group: Option<String>,
+    pub(super) kind: String,
+    pub(super) namespace: Option<String>,
+    pub(super) name: String,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -198,6 +219,10 @@ impl Volume {
     pub(super) fn elsewhere_label(&self) -> Option<&str> {
         let rules = self.spec.node_affinity.pointer("/required/nodeSelectorTerms/0/matchExpressions")?.as_array()?;
         rules.iter().map(|rule| text(rule, "key")).find(|key| key.starts_with(ELSEWHERE_PREFIX))
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.metadata.annotation(USED_ANNOTATION).is_some()
     }
 
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// Time that evicted pods get to shut down before they are killed.
 pub(crate) const POD_GRACE: Duration = Duration::from_secs(20);
-const REPLICAS_DEFAULT: u8 = 2;
+pub(crate) const REPLICAS_DEFAULT: u8 = 2;
 
 /// A staged volume. The driver of the next release reads this record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

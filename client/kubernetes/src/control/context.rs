@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use cairn_client_protocol::api::{Error, NodeInfo};
+use cairn_client_protocol::api::{Code, Error, NodeInfo, SegmentDetail};
 use cairn_client_requests::connection::Client;
+use cairn_store::name::Name;
 
 use crate::api::Api;
 use crate::api::cache::Cache;
 use crate::handle::Kubernetes;
 use crate::names::DRIVER;
-use crate::objects::{Claim, Class, Host, Volume};
+use crate::objects::{Claim, Class, Content, Host, Volume};
 
 /// Pause between two passes of a loop. A pass that finds no work sends nothing to the API server.
 pub(super) const PASS_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,6 +31,8 @@ pub(super) struct Context<'a> {
     /// Cairn's volumes.
     pub(super) volumes: &'a Cache<Volume>,
     pub(super) hosts: Cache<Host>,
+    /// Cairn's snapshots.
+    pub(super) contents: Cache<Content>,
 }
 
 impl<'a> Context<'a> {
@@ -44,6 +47,7 @@ impl<'a> Context<'a> {
             classes: Cache::new(|class: &Class| class.provisioner == DRIVER),
             volumes: kube.volumes(),
             hosts: Cache::new(|_| true),
+            contents: Cache::new(|content: &Content| content.spec.driver == DRIVER),
         }
     }
 
@@ -52,7 +56,22 @@ impl<'a> Context<'a> {
         tokio::select! {
             never = self.claims.follow(self.api) => never,
             never = self.classes.follow(self.api) => never,
+            never = self.contents.follow(self.api) => never,
             never = self.hosts.follow(self.api) => never,
+        }
+    }
+
+    /// Returns whether the local node is the leader. Only that host moves data, so that the work is done once.
+    pub(super) async fn leads(&self) -> Result<bool, Error> {
+        let own = self.cairn.hello().await?.id;
+        Ok(self.cairn.nodes().await?.iter().any(|node| node.leader && node.id == own))
+    }
+
+    /// Returns a segment, or `None` if the name is not registered.
+    pub(super) async fn find(&self, name: &Name) -> Result<Option<SegmentDetail>, Error> {
+        match self.cairn.show(name).await {
+            Err(error) if error.code == Code::NotFound => Ok(None),
+            shown => shown.map(Some),
         }
     }
 

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use cairn_client_protocol::api::{self, Code, NodeState};
+use cairn_client_protocol::api::{self, NodeState};
 use cairn_client_terminal::report::Report;
 use futures::{StreamExt, stream};
 use serde_json::json;
@@ -135,10 +135,7 @@ impl Pass<'_> {
 
     async fn hold_on(&self, volume: &Volume) -> Result<Hold, api::Error> {
         let Some(name) = volume.name() else { return Ok(Hold::None) };
-        let segment = match self.context.cairn.show(&name).await {
-            Err(error) if error.code == Code::NotFound => return Ok(Hold::None),
-            shown => shown?,
-        };
+        let Some(segment) = self.context.find(&name).await? else { return Ok(Hold::None) };
         let member = names::member_of(&self.host.metadata.name);
         let is_loadable = segment.versions.last().is_none_or(|newest| {
             newest.object.is_some()

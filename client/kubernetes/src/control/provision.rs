@@ -1,16 +1,24 @@
-//! Creates a PersistentVolume for each claim of a Cairn class. The segment is registered when a pod first uses it.
+//! Creates a PersistentVolume for each claim of a Cairn class.
+//!
+//! A claim with data binds only once its segment has that data. An empty volume is registered when a pod first uses it.
+//! `source` finds the data of a restore or a clone.
+
+mod source;
 
 use std::convert::Infallible;
 
+use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
 use serde_json::{Value, json};
 
-use super::attempts::Attempts;
+use super::attempts::for_each;
 use super::context::Context;
-use crate::api::Error;
+use super::copy::{self, Target};
+use super::expansion::warn_if_too_large;
 use crate::events::Event;
-use crate::names::{DRIVER, ELSEWHERE_PREFIX, FINALIZER, MEMBER_LABEL, PROVISIONED_BY};
+use crate::names::{self, DRIVER, ELSEWHERE_PREFIX, FINALIZER, MEMBER_LABEL, PROVISIONED_BY};
 use crate::objects::{Claim, Class, Volume};
-use crate::parameters;
+use crate::parameters::{self, Parameters};
 
 /// Annotation with which Kubernetes hands a claim to a provisioner, once no existing volume fits.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
@@ -19,38 +27,49 @@ const LEGACY_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
 pub(super) async fn run(context: &Context<'_>) -> Infallible {
-    let mut attempts = Attempts::default();
-    loop {
-        let classes = context.classes.objects().await;
-        for claim in context.claims.objects().await.values().filter(|claim| needs_volume(claim)) {
-            let name = claim.metadata.annotation(LEGACY_CLASS).unwrap_or(&claim.spec.storage_class_name);
-            // Kubernetes itself reports a missing class.
-            let Some(class) = classes.values().find(|class| class.metadata.name == name) else { continue };
-            let done = match volume_for(claim, class) {
-                Ok(volume) if attempts.begin(&claim.metadata).is_some() => {
-                    create(context, claim, &volume).await.map_err(|error| error.to_string())
-                }
-                planned => planned.map(drop),
-            };
-            if let Err(message) = done {
-                context.kube.on_claim(&claim.metadata.reference(), Event::warning("ProvisioningFailed", message));
-            }
+    for_each(&context.claims, needs_volume, async |claim| {
+        if let Err(report) = provision(context, claim).await {
+            context.kube.on_claim(&claim.metadata.reference(), Event::failure("ProvisioningFailed", &report));
         }
-        attempts.end_pass().await;
-    }
+    })
+    .await
 }
 
-async fn create(context: &Context<'_>, claim: &Claim, volume: &Value) -> Result<(), Error> {
-    let claim = claim.metadata.reference();
+async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
+    let classes = context.classes.objects().await;
+    let class = claim.metadata.annotation(LEGACY_CLASS).unwrap_or(&claim.spec.storage_class_name);
+    // Kubernetes itself reports a missing class.
+    let Some(class) = classes.values().find(|it| it.metadata.name == class) else { return Ok(()) };
+    let parameters = check(claim, class).map_err(|message| Report { hint: None, ..Report::internal(message) })?;
+    let moves_data = claim.spec.data_source_ref.is_some();
     // A stale cache must not bring back the volume of a deleted claim.
-    let current = context.api.get::<Claim>(&claim.namespace, &claim.name).await?;
-    if current.is_some_and(|current| current.metadata.uid == claim.uid && needs_volume(&current))
-        && context.api.create::<Volume>("", volume).await?
-    {
-        let message = format!("created a volume whose name in Cairn is {}", claim.segment());
-        context.kube.on_claim(&claim, Event::normal("ProvisioningSucceeded", message));
+    if moves_data && !context.leads().await? || !context.api.is_current(claim).await? {
+        return Ok(());
+    }
+    let reference = claim.metadata.reference();
+    let (name, origin) = fill(context, claim, &parameters).await?;
+    // If the claim was deleted meanwhile, the reclaim of this volume deletes its data.
+    if context.api.create::<Volume>("", &volume_for(claim, class, &name, origin.is_none())).await? {
+        let volume = origin.map_or("an empty volume".into(), |origin| format!("a volume from {origin},"));
+        let message = format!("created {volume} whose name in Cairn is {name}");
+        context.kube.on_claim(&reference, Event::normal("ProvisioningSucceeded", message));
+        warn_if_too_large(context, claim).await;
     }
     Ok(())
+}
+
+/// Gives the claim's segment its data. Returns its name, and the origin of that data unless it starts empty.
+async fn fill(
+    context: &Context<'_>,
+    claim: &Claim,
+    parameters: &Parameters,
+) -> Result<(Name, Option<String>), Report> {
+    let reference = claim.metadata.reference();
+    let (name, origin) = (names::parse(&reference.segment())?, None);
+    let Some(wanted) = &claim.spec.data_source_ref else { return Ok((name, origin)) };
+    let target = Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None };
+    copy::once(context, source::find(context.api, claim, wanted), target).await?;
+    Ok((name, Some(format!("the {} {}", wanted.kind, wanted.name))))
 }
 
 fn needs_volume(claim: &Claim) -> bool {
@@ -59,20 +78,23 @@ fn needs_volume(claim: &Claim) -> bool {
         && !claim.metadata.is_terminating()
 }
 
-/// Returns the volume for a claim, or a message that says what to change.
-fn volume_for(claim: &Claim, class: &Class) -> Result<Value, String> {
+/// Returns the class's parameters, or a message that says what to change.
+fn check(claim: &Claim, class: &Class) -> Result<Parameters, String> {
     check_claim(claim)?;
     check_class(class).map_err(|why| {
         format!("storage class {}: {why}. Replace the class; this claim then binds by itself", class.metadata.name)
-    })?;
+    })
+}
+
+fn volume_for(claim: &Claim, class: &Class, name: &Name, is_empty: bool) -> Value {
     let reference = claim.metadata.reference();
     let mut attributes = class.parameters.clone();
-    attributes.insert(parameters::CREATE.into(), "true".into());
+    attributes.insert(parameters::CREATE.into(), is_empty.to_string());
     let on_members = json!({ "matchExpressions": [
         { "key": MEMBER_LABEL, "operator": "In", "values": ["true"] },
         { "key": format!("{ELSEWHERE_PREFIX}{}", reference.uid), "operator": "DoesNotExist" },
     ] });
-    Ok(json!({
+    json!({
         "metadata": {
             "name": format!("pvc-{}", reference.uid),
             "annotations": { PROVISIONED_BY: DRIVER },
@@ -88,13 +110,13 @@ fn volume_for(claim: &Claim, class: &Class) -> Result<Value, String> {
                 "name": reference.name,
                 "uid": reference.uid,
             },
-            "csi": { "driver": DRIVER, "volumeHandle": reference.segment(), "volumeAttributes": attributes },
+            "csi": { "driver": DRIVER, "volumeHandle": name, "volumeAttributes": attributes },
             "mountOptions": class.mount_options,
             "nodeAffinity": { "required": { "nodeSelectorTerms": [on_members] } },
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
             "storageClassName": class.metadata.name,
         },
-    }))
+    })
 }
 
 fn check_claim(claim: &Claim) -> Result<(), String> {
@@ -106,10 +128,13 @@ fn check_claim(claim: &Claim) -> Result<(), String> {
             ACCESS_MODES.join(" or ")
         ));
     }
+    let has_foreign_source = spec.data_source_ref.as_ref().map_or(claim.metadata.had_source_namespace, |source| {
+        source.namespace.as_ref().is_some_and(|namespace| *namespace != claim.metadata.namespace)
+    });
     let unsupported = [
         (spec.volume_mode == "Block", "volumeMode Block", "with volumeMode Filesystem"),
         (spec.selector.is_some(), "a selector", "without it, or create a volume that matches it"),
-        (spec.data_source_ref.is_some(), "a dataSource", "without it, or adopt existing data with a static volume"),
+        (has_foreign_source, "a source with a namespace", "in the namespace of its source, and omit that field"),
         (!spec.volume_attributes_class_name.is_empty(), "a volumeAttributesClassName", "without it"),
     ];
     match unsupported.into_iter().find(|(is_used, ..)| *is_used) {
@@ -118,12 +143,12 @@ fn check_claim(claim: &Claim) -> Result<(), String> {
     }
 }
 
-fn check_class(class: &Class) -> Result<(), String> {
+fn check_class(class: &Class) -> Result<Parameters, String> {
     parameters::mount_flags(&class.mount_options)?;
     if !class.allowed_topologies.is_empty() {
         return Err("allowedTopologies are not supported; give the pod a node affinity instead".into());
     }
-    parameters::parse(&class.parameters).map(drop)
+    parameters::parse(&class.parameters)
 }
 
 #[cfg(test)]
@@ -132,7 +157,10 @@ mod tests {
 
     fn plan(spec: Value, class: Value) -> Result<Value, String> {
         let claim = json!({ "metadata": { "namespace": "shop", "name": "db", "uid": "12345678-9" }, "spec": spec });
-        volume_for(&serde_json::from_value(claim).unwrap(), &serde_json::from_value(class).unwrap())
+        let claim: Claim = serde_json::from_value(claim).unwrap();
+        let class = serde_json::from_value(class).unwrap();
+        let name = claim.metadata.reference().segment().parse().unwrap();
+        check(&claim, &class).map(|_| volume_for(&claim, &class, &name, true))
     }
 
     #[test]
@@ -153,7 +181,7 @@ mod tests {
             (json!({ "accessModes": ["ReadOnlyMany"] }), json!({}), "ReadOnlyMany"),
             (json!({ "volumeMode": "Block" }), json!({}), "Block"),
             (json!({ "selector": {} }), json!({}), "selector"),
-            (json!({ "dataSourceRef": { "name": "other" } }), json!({}), "dataSource"),
+            (json!({ "dataSourceRef": { "namespace": "other" } }), json!({}), "namespace"),
             (json!({ "volumeAttributesClassName": "fast" }), json!({}), "volumeAttributesClassName"),
             (json!({}), json!({ "mountOptions": ["noatime", "hard"] }), "mountOptions"),
             (json!({}), json!({ "allowedTopologies": [{}] }), "allowedTopologies"),

@@ -50,8 +50,7 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
 
 async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Result<(), Report> {
     let metadata = &volume.metadata;
-    let current = context.api.get::<Volume>("", &metadata.name).await?;
-    if current.is_none_or(|current| current.metadata.resource_version != metadata.resource_version) {
+    if !context.api.is_current(volume).await? {
         return Ok(());
     }
     if reclaim == Reclaim::ObjectAndData
@@ -64,8 +63,7 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
             _ => {}
         }
     }
-    let finalizers: Vec<_> = metadata.finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();
-    if context.api.patch(volume, json!({ "metadata": { "finalizers": finalizers } })).await? {
+    if context.api.finalize(volume, FINALIZER).await? {
         context.api.delete::<Volume>(&metadata.reference(), Deletion::Graceful).await?;
     }
     Ok(())

@@ -12,10 +12,6 @@ use crate::api::Api;
 use crate::names::USED_ANNOTATION;
 use crate::objects::Volume;
 
-fn is_used(volume: &Volume) -> bool {
-    volume.metadata.annotation(USED_ANNOTATION).is_some()
-}
-
 /// Returns the reason why a volume without a version must not start empty, or `None` if it may.
 pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<String>> {
     let name = spec.name.as_str();
@@ -27,7 +23,7 @@ pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<Str
     }
     let (volumes, _) = api.list("", &[], |volume: &Volume| volume.segment() == Some(name)).await?;
     anyhow::ensure!(!volumes.is_empty(), "no PersistentVolume has the volumeHandle {name}");
-    Ok(volumes.into_iter().find(is_used).map(|volume| {
+    Ok(volumes.into_iter().find(Volume::is_used).map(|volume| {
         format!(
             "the volume has been used, but the cluster has no version of {name}; restore it with `cairn save {name} \
              DIRECTORY`, or start empty with `kubectl annotate pv {} {USED_ANNOTATION}-`",
@@ -42,7 +38,7 @@ pub(super) async fn record(api: &Api, pod: &Pod) -> anyhow::Result<()> {
     let Some(volume) = api.get::<Volume>("", &name).await? else {
         anyhow::bail!("the PersistentVolume {name} does not exist");
     };
-    let is_recorded = is_used(&volume) || api.annotate(&volume, json!({ USED_ANNOTATION: "true" })).await?;
+    let is_recorded = volume.is_used() || api.annotate(&volume, json!({ USED_ANNOTATION: "true" })).await?;
     anyhow::ensure!(is_recorded, "the PersistentVolume {name} has just changed; wait for the next attempt");
     Ok(())
 }

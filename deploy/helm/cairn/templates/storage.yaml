@@ -34,3 +34,16 @@ parameters:
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if and .Values.storageClass.create (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1/VolumeSnapshotClass") }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ quote .Values.storageClass.name }}
+  labels: {{- include "cairn.labels" . | nindent 4 }}
+  annotations:
+    # Each driver has its own default.
+    snapshot.storage.kubernetes.io/is-default-class: "true"
+driver: csi.cairn.internal
+deletionPolicy: {{ .Values.storageClass.reclaimPolicy }}
+{{- end }}

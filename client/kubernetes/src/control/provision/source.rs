@@ -1,0 +1,75 @@
+//! Finds the snapshot or the claim with whose data a new claim begins. Both must be in its own namespace.
+
+use cairn_client_terminal::report::Report;
+use indicatif::HumanBytes;
+
+use crate::api::Api;
+use crate::control::copy::Source;
+use crate::names::{self, DRIVER};
+use crate::objects::{Claim, Content, DataSource, Resource, Snapshot, Volume};
+
+/// A source with its size in bytes, if that is known.
+type Found = (Source, Option<u64>);
+
+pub(super) async fn find(api: &Api, claim: &Claim, wanted: &DataSource) -> Result<Source, Report> {
+    let DataSource { api_group, kind, name, .. } = wanted;
+    let (source, size) = match (api_group.as_deref().unwrap_or_default(), kind.as_str()) {
+        ("", "PersistentVolumeClaim") => of_claim(api, &get(api, claim, wanted).await?).await?,
+        ("snapshot.storage.k8s.io", "VolumeSnapshot") => of_snapshot(api, &get(api, claim, wanted).await?).await?,
+        _ => {
+            let hint = "wait for its populator, or name a VolumeSnapshot or a PersistentVolumeClaim";
+            return Err(Report::invalid(
+                format!("Cairn does not fill a claim from a dataSource of kind {kind}"),
+                hint,
+            ));
+        }
+    };
+    let requests = &claim.spec.resources.requests;
+    match size.filter(|size| requests.bytes() < Some(*size)).map(HumanBytes) {
+        Some(size) => Err(Report::invalid(
+            format!("the claim requests {}, but its source {name} has a size of {size}", requests.storage),
+            "create the claim again with at least that size",
+        )),
+        None => Ok(source),
+    }
+}
+
+async fn get<T: Resource>(api: &Api, claim: &Claim, DataSource { kind, name, .. }: &DataSource) -> Result<T, Report> {
+    let namespace = &claim.metadata.namespace;
+    api.get(namespace, name).await?.ok_or_else(|| {
+        let hint = "create it, or create the claim again with a source in this namespace, or with none";
+        Report::invalid(format!("the {kind} {name} does not exist in namespace {namespace}"), hint)
+    })
+}
+
+async fn of_claim(api: &Api, claim: &Claim) -> Result<Found, Report> {
+    let reference = claim.metadata.reference();
+    let volume = api.get::<Volume>("", &claim.spec.volume_name).await?;
+    let volume =
+        volume.filter(|it| it.bound_claim() == Some(&reference)).ok_or_else(|| not_ready(&reference.name))?;
+    if volume.segment().is_none() {
+        return Err(of_other_driver(&reference.name));
+    }
+    let size = volume.spec.capacity.bytes();
+    Ok((Source::Volume(volume.into()), size))
+}
+
+async fn of_snapshot(api: &Api, snapshot: &Snapshot) -> Result<Found, Report> {
+    let reference = snapshot.metadata.reference();
+    let content = api.get::<Content>("", &snapshot.status.bound_volume_snapshot_content_name).await?;
+    // A user can name any content, but cannot make it refer back.
+    let content = content.filter(|it| it.spec.volume_snapshot_ref == reference && it.status.ready_to_use);
+    let Content { spec, status, .. } = content.ok_or_else(|| not_ready(&reference.name))?;
+    if spec.driver != DRIVER {
+        return Err(of_other_driver(&reference.name));
+    }
+    Ok((Source::Snapshot(names::parse(&status.snapshot_handle.unwrap_or_default())?), status.restore_size))
+}
+
+fn not_ready(name: &str) -> Report {
+    Report::invalid(format!("the source {name} is not ready"), "wait, or see its events")
+}
+
+fn of_other_driver(name: &str) -> Report {
+    Report::invalid(format!("the source {name} belongs to another driver"), "copy its files with a pod instead")
+}

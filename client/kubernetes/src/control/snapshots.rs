@@ -1,0 +1,150 @@
+//! Serves each VolumeSnapshotContent, in place of the sidecar that other drivers have.
+//!
+//! A snapshot is a name of its own, so it outlives its claim and is not subject to the volume's retention.
+
+use std::convert::Infallible;
+use std::time::SystemTime;
+
+use cairn_client_terminal::report::Report;
+use cairn_store::archive::Policy;
+use cairn_store::name::Name;
+use serde_json::json;
+
+use super::attempts::for_each;
+use super::context::Context;
+use super::copy::{self, Source, Target};
+use crate::events::{Event, describe};
+use crate::names::{self, SNAPSHOT_PREFIX};
+use crate::objects::{Content, ObjectRef, Volume};
+
+/// The snapshot controller sets this finalizer, and the driver removes it.
+const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
+/// Annotation with which that controller says that no VolumeSnapshot needs the content any more.
+const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Task {
+    Take,
+    /// Let the object disappear, and keep the segment.
+    Release,
+    Delete,
+}
+
+fn plan(content: &Content) -> Option<Task> {
+    let Content { metadata, spec, status } = content;
+    if !metadata.is_terminating() {
+        return (!status.ready_to_use).then_some(Task::Take);
+    }
+    let is_unbound = metadata.annotation(BEING_DELETED).is_some() || spec.volume_snapshot_ref.uid.is_empty();
+    // An operator may have named a volume, or any other directory.
+    let is_deleted = spec.deletion_policy == "Delete" && handle(content).starts_with(SNAPSHOT_PREFIX);
+    let task = if is_deleted { Task::Delete } else { Task::Release };
+    (is_unbound && metadata.finalizers.iter().any(|finalizer| finalizer == FINALIZER)).then_some(task)
+}
+
+fn handle(Content { spec, status, .. }: &Content) -> String {
+    let ObjectRef { namespace, name, uid } = &spec.volume_snapshot_ref;
+    let known = status.snapshot_handle.as_ref().or(spec.source.snapshot_handle.as_ref());
+    known.cloned().unwrap_or_else(|| names::snapshot_of(namespace, name, uid))
+}
+
+pub(super) async fn run(context: &Context<'_>) -> Infallible {
+    let work = async |content: &Content| {
+        if let Err(report) = serve(context, content).await {
+            record_failure(context, content, &report).await;
+        }
+    };
+    for_each(&context.contents, |content| plan(content).is_some(), work).await
+}
+
+async fn serve(context: &Context<'_>, content: &Content) -> Result<(), Report> {
+    if !context.leads().await.unwrap_or(false) || !context.api.is_current(content).await? {
+        return Ok(());
+    }
+    match (plan(content), names::parse(&handle(content))) {
+        (Some(Task::Take), name) => return take(context, content, &name?).await,
+        (Some(Task::Delete), Ok(name)) if context.find(&name).await?.is_some() => {
+            context.cairn.remove(context.cairn.new_request(), &name, None).await?;
+        }
+        _ => {}
+    }
+    Ok(context.api.finalize(content, FINALIZER).await.map(drop)?)
+}
+
+async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
+    let mut size = None;
+    if let Some(handle) = &content.spec.source.volume_handle {
+        let volumes = context.volumes.objects().await;
+        let volume = volumes.values().find(|it| it.segment() == Some(handle) && it.bound_claim().is_some());
+        size = volume.and_then(|volume| volume.spec.capacity.bytes());
+        let deleted = || Report::invalid(format!("the claim of {handle} was deleted"), "delete this snapshot");
+        let source = async { Ok(Source::Volume(volume.ok_or_else(deleted)?.clone().into())) };
+        let replicas = volume.and_then(Volume::parameters).and_then(|parameters| parameters.replicas);
+        // In a bucket, each snapshot would be a whole copy beside the volume's own history.
+        let target = Target { name, uid: &content.metadata.uid, replicas, archive: Some(Policy::Never) };
+        copy::once(context, source, target).await?;
+    }
+    let newest = context.find(name).await?.and_then(|mut segment| segment.versions.pop());
+    let newest = newest
+        .ok_or_else(|| Report::invalid(format!("{name} has no version"), "use a name that `cairn ls` shows"))?;
+    let status = json!({
+        "readyToUse": true,
+        "snapshotHandle": name,
+        "creationTime": newest.created.0.saturating_mul(NANOS_PER_MILLI),
+        "restoreSize": size,
+        "error": null,
+    });
+    Ok(context.api.patch_status(content, status).await.map(drop)?)
+}
+
+/// Reports to the source's claim, and to the content, from which the snapshot controller copies the error.
+async fn record_failure(context: &Context<'_>, content: &Content, report: &Report) {
+    let message = describe(report);
+    if let Some(volume) = &content.spec.source.volume_handle {
+        let text = format!("snapshot {}: {message}", content.spec.volume_snapshot_ref.name);
+        context.kube.on_volume(volume, Event::warning("SnapshotFailed", text));
+    }
+    let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    let status = json!({ "readyToUse": content.status.ready_to_use, "error": { "message": message, "time": time } });
+    // Each change of the object restarts its back-off.
+    if content.status.error.message != message
+        && let Err(error) = context.api.patch_status(content, status).await
+    {
+        tracing::warn!(%error, content = content.metadata.name, "cannot record the failure of a snapshot");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_is_deleted_only_by_policy_after_its_snapshot_and_only_if_it_is_one() {
+        for (facts, expected) in [
+            ("", Some(Task::Take)),
+            ("ready", None),
+            ("ready deleted", None),
+            ("ready deleted unbound", Some(Task::Delete)),
+            ("deleted unbound", Some(Task::Delete)),
+            ("ready deleted unbound retain", Some(Task::Release)),
+            ("ready deleted unbound foreign", Some(Task::Release)),
+        ] {
+            let has = |fact| facts.contains(fact);
+            let content = json!({
+                "metadata": {
+                    "finalizers": [FINALIZER],
+                    "annotations": if has("unbound") { json!({ BEING_DELETED: "yes" }) } else { json!({}) },
+                    "deletionTimestamp": has("deleted").then_some("2026-01-01T00:00:00Z"),
+                },
+                "spec": {
+                    "deletionPolicy": if has("retain") { "Retain" } else { "Delete" },
+                    "source": { "snapshotHandle": has("foreign").then_some("shop/db") },
+                    "volumeSnapshotRef": { "uid": "1" },
+                },
+                "status": { "readyToUse": has("ready") },
+            });
+            assert_eq!(plan(&serde_json::from_value(content).unwrap()), expected, "{facts}");
+        }
+    }
+}
