@@ -38,7 +38,9 @@ pub(crate) fn plan<'a>(
 /// Applies the policy `Delete`. An operator who deletes the PersistentVolume ends the period of `keepDeleted`.
 fn plan_deletion(volume: &Volume, now: SystemTime) -> Option<Reclaim> {
     let Some(parameters) = volume.parameters() else { return Some(Reclaim::Object) };
-    let Some(period) = parameters.keep_deleted else { return Some(Reclaim::ObjectAndData) };
+    let Some(period) = parameters.keep_deleted else {
+        return Some(if parameters.restore.is_some() { Reclaim::Object } else { Reclaim::ObjectAndData });
+    };
     let age = volume.status.phase_since().and_then(|since| now.duration_since(since).ok());
     (volume.metadata.is_terminating() || age >= Some(period)).then_some(Reclaim::ObjectAndData)
 }
@@ -108,6 +110,8 @@ mod tests {
             (json!({ "keepDeleted": "2h" }), false, None),
             (json!({ "keepDeleted": "2h" }), true, Some(Reclaim::ObjectAndData)),
             (json!({ "keepDeleted": "1h" }), false, Some(Reclaim::ObjectAndData)),
+            (json!({ "restore": "auto" }), false, Some(Reclaim::Object)),
+            (json!({ "restore": "auto", "keepDeleted": "1h" }), false, Some(Reclaim::ObjectAndData)),
             (json!({ "ofALaterRelease": "" }), false, Some(Reclaim::Object)),
         ] {
             let volume = volume_with("Released", "Delete", is_deleted, &parameters);

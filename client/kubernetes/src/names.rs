@@ -38,23 +38,36 @@ pub(super) const SNAPSHOT_PREFIX: &str = "kubernetes-snapshots/";
 const SEGMENT_PREFIX: &str = "kubernetes/";
 /// Longest name of a member, in bytes. Kubernetes allows 253.
 const MEMBER_BYTES_MAX: usize = 63;
+/// Longest part of a segment's name that is taken from a claim or a snapshot, in bytes.
+const CLAIM_BYTES_MAX: usize = 160;
 
 /// Returns the name of the member on a host.
 pub(super) fn member_of(host: &str) -> String {
-    if host.len() <= MEMBER_BYTES_MAX {
-        return host.into();
+    shorten(host, MEMBER_BYTES_MAX)
+}
+
+/// Replaces the end of a long name with its hash.
+fn shorten(name: &str, bytes_max: usize) -> String {
+    if name.len() <= bytes_max {
+        return name.into();
     }
-    format!("{host:.50}-{:.12}", blake3::hash(host.as_bytes()).to_hex().as_str())
+    let end = format!("-{:.12}", blake3::hash(name.as_bytes()).to_hex().as_str());
+    format!("{name:.kept$}{end}", kept = bytes_max - end.len())
 }
 
 /// Returns the name of a claim's segment. The uid keeps a new claim from inheriting the data of a deleted one.
 pub(super) fn segment_of(namespace: &str, claim: &str, uid: &str) -> String {
-    format!("{SEGMENT_PREFIX}{namespace}/{claim:.160}/{uid:.8}")
+    format!("{SEGMENT_PREFIX}{namespace}/{claim:.CLAIM_BYTES_MAX$}/{uid:.8}")
+}
+
+/// Returns the name that all claims of one namespace and name share, in any cluster.
+pub(super) fn lasting_segment_of(namespace: &str, claim: &str) -> String {
+    format!("{SEGMENT_PREFIX}{namespace}/{}", shorten(claim, CLAIM_BYTES_MAX))
 }
 
 /// Returns the name of a VolumeSnapshot's segment.
 pub(super) fn snapshot_of(namespace: &str, snapshot: &str, uid: &str) -> String {
-    format!("{SNAPSHOT_PREFIX}{namespace}/{snapshot:.160}/{uid:.8}")
+    format!("{SNAPSHOT_PREFIX}{namespace}/{snapshot:.CLAIM_BYTES_MAX$}/{uid:.8}")
 }
 
 /// Parses a handle, which an operator may have written.
@@ -80,7 +93,9 @@ mod tests {
     fn longest_names_of_kubernetes_give_valid_and_distinct_names() {
         let [first, second] = ["a", "b"].map(|end| member_of(&format!("{}{end}", "h".repeat(252))));
         assert!(first.parse::<NodeName>().is_ok() && first != second, "{first}");
-        for name_of in [segment_of, snapshot_of] {
+        for name_of in
+            [segment_of, snapshot_of, |namespace: &str, claim: &str, _: &str| lasting_segment_of(namespace, claim)]
+        {
             assert!(parse(&name_of(&"n".repeat(63), &"c".repeat(253), &"0".repeat(36))).is_ok());
         }
     }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub(crate) use crate::agent::spec::Parameters;
+use crate::agent::spec::Restore;
 use cairn_client_host::args::{Every, PAUSE_MAX, PAUSE_MIN};
 use cairn_client_protocol::input::duration;
 use cairn_store::lease::LEASE_MAX;
@@ -16,7 +17,7 @@ use nix::mount::MsFlags;
 /// The attribute that lets a volume start empty if its name has no version.
 pub(crate) const CREATE: &str = "create";
 const KNOWN: &str = "every, replicas, keep, keepWithin, keepHourly, keepDaily, keepDeleted, lease, capture, sync, \
-                     enforceSize and pauseMax";
+                     restore, enforceSize and pauseMax";
 /// Shortest lease. The fence needs a tenth of it, and an election half.
 const LEASE_MIN: Duration = Duration::from_secs(5);
 
@@ -77,6 +78,10 @@ fn set(parameters: &mut Parameters, key: &str, value: &str) -> Result<(), String
         "capture" => parameters.has_mount = is_first(value, ["mount", "pause"])?,
         "sync" => parameters.is_synced = is_first(value, ["true", "false"])?,
         "enforceSize" => parameters.enforces_size = is_first(value, ["true", "false"])?,
+        "restore" => {
+            parameters.restore =
+                Some(if is_first(value, ["auto", "confirm"])? { Restore::Auto } else { Restore::Confirm })
+        }
         CREATE => parameters.may_create = is_first(value, ["true", "false"])?,
         _ => return Err(format!("the known parameters are {KNOWN}")),
     }

@@ -34,10 +34,17 @@ ports:
   data: 7421
   http: 7422
 
-# Keys of cairnd by section, as in deploy/config.example.toml. For example {node: {capacity: 500GiB}}.
+# Keys of cairnd by section, as in deploy/config.example.toml. For example {node: {capacity: 500GiB}}, or for
+# backups {global: {url: "s3://acme/prod", layout: history}}.
 config: {}
 # Sources of cairnd's environment, such as the credentials of global storage: [{secretRef: {name: bucket}}].
 envFrom: []
+# Further volumes of cairnd, such as a shared directory for global storage or a private certificate authority.
+extraVolumes: []
+extraVolumeMounts: []
+serviceAccount:
+  # For example the role with which a cloud grants access to the bucket.
+  annotations: {}
 
 monitoring:
   # Serve metrics and the status page on the hosts' addresses instead of loopback. They need no key.

@@ -44,6 +44,17 @@ pub(crate) struct Parameters {
     pub(crate) may_create: bool,
     /// Time for which the data outlives its claim under the policy `Delete`.
     pub(crate) keep_deleted: Option<Duration>,
+    /// `None`: a new claim starts empty, even if an earlier one had its name.
+    pub(crate) restore: Option<Restore>,
+}
+
+/// The way in which a claim takes over a backup that another cluster has written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Restore {
+    Auto,
+    /// Only after an operator has adopted it.
+    Confirm,
 }
 
 impl Default for Parameters {
@@ -60,6 +71,7 @@ impl Default for Parameters {
             enforces_size: false,
             may_create: false,
             keep_deleted: None,
+            restore: None,
         }
     }
 }

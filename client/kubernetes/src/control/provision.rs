@@ -1,8 +1,9 @@
 //! Creates a PersistentVolume for each claim of a Cairn class.
 //!
 //! A claim with data binds only once its segment has that data. An empty volume is registered when a pod first uses it.
-//! `source` finds the data of a restore or a clone.
+//! `source` finds the data of a `dataSource`, and `backup` that of an earlier claim.
 
+mod backup;
 mod source;
 
 use std::convert::Infallible;
@@ -41,7 +42,7 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
     // Kubernetes itself reports a missing class.
     let Some(class) = classes.values().find(|it| it.metadata.name == class) else { return Ok(()) };
     let parameters = check(claim, class).map_err(|message| Report { hint: None, ..Report::internal(message) })?;
-    let moves_data = claim.spec.data_source_ref.is_some();
+    let moves_data = claim.spec.data_source_ref.is_some() || parameters.restore.is_some();
     // A stale cache must not bring back the volume of a deleted claim.
     if moves_data && !context.leads().await? || !context.api.is_current(claim).await? {
         return Ok(());
@@ -65,7 +66,10 @@ async fn fill(
     parameters: &Parameters,
 ) -> Result<(Name, Option<String>), Report> {
     let reference = claim.metadata.reference();
-    let (name, origin) = (names::parse(&reference.segment())?, None);
+    let (name, origin) = match parameters.restore {
+        Some(mode) => backup::restore(context, &reference, mode).await?,
+        None => (names::parse(&reference.segment())?, None),
+    };
     let Some(wanted) = &claim.spec.data_source_ref else { return Ok((name, origin)) };
     let target = Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None };
     copy::once(context, source::find(context.api, claim, wanted), target).await?;

@@ -80,6 +80,9 @@ spec:
             - {name: config, mountPath: /etc/cairn, readOnly: true}
             - {name: tmp, mountPath: /tmp}
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
         # A sidecar starts before the driver and stops after it, so the driver's last saves have a node.
         - name: cairnd
           restartPolicy: Always
@@ -113,6 +116,9 @@ spec:
             - {name: node, mountPath: {{ .Values.hostDir }}/node}
             - {name: config, mountPath: /etc/cairn, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       containers:
         - name: driver
           {{- include "cairn.image" . | nindent 10 }}
@@ -165,3 +171,6 @@ spec:
               # The API server extends a token of exactly this lifetime, so the driver outlasts a dead kubelet.
               - serviceAccountToken: {path: token, expirationSeconds: 3607}
               - configMap: {name: kube-root-ca.crt}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}

@@ -4,6 +4,9 @@ metadata:
   name: cairn
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "cairn.labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1
