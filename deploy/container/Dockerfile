@@ -1,7 +1,4 @@
-# Image with the Debian package. The build context is the directory that holds the package:
-#
-#   deploy/package/build
-#   docker build -f deploy/container/Dockerfile -t example.com/cairn:0.4.0 target/packages
+# Image with the Debian package, which must be in the build context. The script `build` beside this file makes both.
 
 # The base needs a glibc at least as new as the package requires, and a shell for the chart and the manifests.
 ARG BASE=debian:bookworm-slim
@@ -15,7 +12,8 @@ RUN groupadd --gid 10001 cairn \
 # name every node after the build's host.
 RUN --mount=type=bind,target=/packages \
     apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates fuse3 "$(ls -v /packages/cairn_*.deb | tail -n 1)" \
+    && apt-get install -y --no-install-recommends ca-certificates fuse3 \
+        "$(ls -v /packages/cairn_*_"$(dpkg --print-architecture)".deb | tail -n 1)" \
     && rm -rf /var/lib/apt/lists/* /etc/cairn/cairnd.toml
 
 # A new volume gets the owner of the directory that it covers, or else root.

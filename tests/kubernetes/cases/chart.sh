@@ -75,7 +75,7 @@ case_wrong_upgrade_stops_at_one_host() {
     await_chart
 }
 
-# The other cases use a stand-in with BusyBox. This one installs the image that users build.
+# The other cases use a stand-in with BusyBox. This one installs the image and the chart that users build.
 case_image_of_the_dockerfile() {
     local IMAGE=lab.invalid/cairn:debian via=1 uid
     lab reset
@@ -83,7 +83,8 @@ case_image_of_the_dockerfile() {
     discard_installation
     quietly "$here/images/from-dockerfile" "$programs" "$state/image.tar" $IMAGE
     lab load-image "$state/image.tar"
-    install_chart
+    lab postgres-image
+    quietly helm install cairn "$state"/cairn-*.tgz --namespace $SYSTEM --create-namespace
     await_chart
     quietly in_driver 1 dpkg --status cairn
     new_namespace app
