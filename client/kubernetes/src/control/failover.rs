@@ -81,6 +81,10 @@ struct Pass<'a> {
 impl Pass<'_> {
     async fn run(&self, outage: &mut Outage) -> Result<(), Report> {
         let is_lasting = outage.since.get_or_insert_with(Instant::now).elapsed() >= RESTART_TIME;
+        // The kubelet's silence counts from the first reading, so that must not wait for the list.
+        if outage.listed.is_none() {
+            self.kubelet(&mut outage.readings).await?;
+        }
         if outage.listed.is_none_or(|listed| listed.elapsed() >= LIST_INTERVAL) {
             outage.pods = self.pods().await?;
             outage.listed = Some(Instant::now());
