@@ -125,7 +125,7 @@ impl Mount {
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         let below = Arc::new(below);
         let inodes = Arc::new(Inodes::new(below.clone(), limit).map_err(fault)?);
-        let quota = size_limit.map(|limit| Quota::new(below.clone(), limit)).transpose().map_err(fault)?;
+        let quota = size_limit.map(|limit| Quota::new(below.clone(), limit));
         let files = Passthrough::new(inodes.clone(), tracker, quota);
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC).map_err(|error| fault(error.into()))?);
         let (attachment, device) = Attachment::new(path, &below)?;

@@ -42,9 +42,10 @@ struct Estimate {
 }
 
 impl Quota {
-    pub(super) fn new(root: Arc<File>, limit: SizeLimit) -> Result<Self> {
-        let estimate = Estimate::measure(&root, None)?.into();
-        Ok(Self { root, limit, estimate })
+    pub(super) fn new(root: Arc<File>, limit: SizeLimit) -> Self {
+        // This makes the first write measure.
+        let estimate = Estimate { bytes: u64::MAX, changes: None, fresh_until: Instant::now() };
+        Self { root, limit, estimate: estimate.into() }
     }
 
     /// Admits a write, or fails with `ENOSPC`. A write over existing data always fits.
@@ -89,17 +90,17 @@ impl Quota {
     fn refresh(&self, estimate: &mut Estimate, changes: u64) -> Result<()> {
         if estimate.changes != Some(changes) {
             Caller::agent().assume()?;
-            *estimate = Estimate::measure(&self.root, Some(changes))?;
+            *estimate = Estimate::measure(&self.root, changes)?;
         }
         Ok(())
     }
 }
 
 impl Estimate {
-    fn measure(root: &File, changes: Option<u64>) -> Result<Self> {
+    fn measure(root: &File, changes: u64) -> Result<Self> {
         let start = Instant::now();
         let bytes = Usage::of(&descriptor_path(root).join("."))?.bytes;
-        Ok(Self { bytes, changes, fresh_until: start + FRESH_MIN.max(start.elapsed() * FRESH_FACTOR) })
+        Ok(Self { bytes, changes: Some(changes), fresh_until: start + FRESH_MIN.max(start.elapsed() * FRESH_FACTOR) })
     }
 }
 
@@ -128,7 +129,7 @@ mod tests {
         const MIB: u64 = 1 << 20;
         let dir = tempfile::tempdir().unwrap();
         let (limit, receiver) = watch::channel(2 * MIB + MIB / 2);
-        let quota = Quota::new(File::open(dir.path()).unwrap().into(), receiver).unwrap();
+        let quota = Quota::new(File::open(dir.path()).unwrap().into(), receiver);
         let [dense, sparse] = ["dense", "sparse"].map(|name| File::create(dir.path().join(name)).unwrap());
         let mut changes = 0..;
         let mut write = |file: &File, at: u64| {
