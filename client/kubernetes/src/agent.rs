@@ -17,7 +17,7 @@
 mod cgroup;
 pub(crate) mod directory;
 mod guard;
-mod head_start;
+pub(crate) mod head_start;
 pub(crate) mod plugin;
 pub(crate) mod pods;
 mod run;

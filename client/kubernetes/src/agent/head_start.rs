@@ -36,8 +36,7 @@ impl<'a> HeadStart<'a> {
         let summary = client.show_lagging(name).await?.summary;
         let Some(owner) = summary.owner.filter(|owner| owner != node) else { return Ok(()) };
         let is_up = client.nodes().await?.iter().any(|node| node.name == owner && node.state != NodeState::Down);
-        // The owner of a name that only `cairn save` has written has no files.
-        if !is_up || !client.apps(name.as_str()).await?.apps.iter().any(|app| app.name == *name) {
+        if !is_up || !is_application(client, name).await? {
             return Ok(());
         }
         let known = self.until.get().filter(|(epoch, _)| *epoch == summary.epoch);
@@ -50,4 +49,9 @@ impl<'a> HeadStart<'a> {
             "{owner} is up and may have unsaved changes; wait up to {HEAD_START:?} for its driver to save them"
         )))
     }
+}
+
+/// Returns whether an agent has run the name. The owner of a name that only `cairn save` has written has no files.
+pub(crate) async fn is_application(client: &Client, name: &Name) -> Result<bool, Error> {
+    Ok(client.apps(name.as_str()).await?.apps.iter().any(|app| app.name == *name))
 }

@@ -69,14 +69,19 @@ pub(super) async fn for_each<T: Resource>(
         object
     };
     let mut attempts = Attempts::default();
+    let mut last = String::new();
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::new();
     loop {
-        for object in cache.objects().await.values().filter(|object| is_pending(object)) {
+        let objects = cache.objects().await;
+        // Objects take turns, or those that keep failing slowly could have all slots.
+        let (earlier, later): (Vec<_>, Vec<_>) = objects.values().partition(|object| object.metadata().uid <= last);
+        for object in later.into_iter().chain(earlier).filter(|object| is_pending(object)) {
             let metadata = object.metadata();
             if busy.len() >= CONCURRENT_MAX || busy.contains(&metadata.uid) {
                 attempts.skip(metadata);
             } else if attempts.begin(metadata).is_some() {
+                last.clone_from(&metadata.uid);
                 busy.insert(metadata.uid.clone());
                 running.push(attempt(object.clone()));
             }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::context::{Context, PASS_INTERVAL};
 use crate::agent::NEW_VOLUME_MODE;
+use crate::agent::head_start::is_application;
 use crate::agent::spec::REPLICAS_DEFAULT;
 use crate::names::{self, COPY_LABEL, SAVE_DONE_ANNOTATION, SAVE_WANTED_ANNOTATION};
 use crate::objects::Volume;
@@ -77,15 +78,17 @@ pub(super) async fn once(
     }
 }
 
-/// Waits until the newest version has all earlier writes. Without a lease, no pod has any others.
+/// Waits until the newest version has all earlier writes.
 async fn await_fresh_save(context: &Context<'_>, volume: &str, name: &Name) -> Result<(), Report> {
     let deadline = Instant::now() + SAVE_TIMEOUT;
     let mut requested = None;
-    while context.cairn.show_lagging(name).await?.lease.is_some() {
+    while may_have_unsaved_files(context.cairn, name).await? {
         let volumes = context.volumes.objects().await;
         let Some(volume) = volumes.get(volume).filter(|_| Instant::now() < deadline) else {
             let error = Error::unavailable(format!("the host of {name} has not saved it"));
-            return Err(error.hint("see the events of its claim").into());
+            return Err(error
+                .hint("see the events of its claim; if that host is lost, start a pod on the claim")
+                .into());
         };
         let [wanted, done] = [SAVE_WANTED_ANNOTATION, SAVE_DONE_ANNOTATION].map(|key| volume.metadata.counter(key));
         match requested {
@@ -100,6 +103,12 @@ async fn await_fresh_save(context: &Context<'_>, volume: &str, name: &Name) -> R
         sleep(PASS_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Returns whether an agent owns the name. Its files may be newer even after its lease has expired.
+async fn may_have_unsaved_files(cairn: &Client, name: &Name) -> Result<bool, Error> {
+    let shown = cairn.show_lagging(name).await?;
+    Ok(shown.lease.is_some() || shown.summary.owner.is_some() && is_application(cairn, name).await?)
 }
 
 async fn copy_newest(context: &Context<'_>, name: Name, options: SaveOptions<()>) -> Result<(), Report> {
@@ -117,8 +126,9 @@ async fn copy_newest(context: &Context<'_>, name: Name, options: SaveOptions<()>
     let patch = empty_patch_file(size).map_err(|error| Report::internal(error.to_string()))?;
     let (options, ()) = options.with_source(InMemory { kind, bytes: patch.into(), spool_file: None });
     let base = Some(Base { name, version: Some(version) });
-    client.save_from_memory(SaveOptions { parent: Some(digest), base, ..options }).await?;
-    Ok(())
+    let saved = client.save_from_memory(SaveOptions { parent: Some(digest), base, ..options }).await?.saved;
+    // An owner would pass for a host with unsaved files.
+    Ok(client.release(client.new_request(), &saved.name, saved.epoch).await?)
 }
 
 /// Saves the state of a volume that no pod has used.
