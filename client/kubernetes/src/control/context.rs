@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use cairn_client_protocol::api::upgrade::ShowLevel;
 use cairn_client_protocol::api::{Code, Error, NodeInfo, SegmentDetail};
 use cairn_client_requests::connection::Client;
+use cairn_store::level::Level;
 use cairn_store::name::Name;
 
 use crate::api::Api;
@@ -65,6 +67,11 @@ impl<'a> Context<'a> {
     pub(super) async fn leads(&self) -> Result<bool, Error> {
         let own = self.cairn.hello().await?.id;
         Ok(self.cairn.nodes().await?.iter().any(|node| node.leader && node.id == own))
+    }
+
+    /// Returns whether no driver of release 0.3.0 can run any more.
+    pub(super) async fn is_upgraded(&self) -> Result<bool, Error> {
+        Ok(self.cairn.send(&ShowLevel {}).await? >= Level::HISTORIES)
     }
 
     /// Returns a segment, or `None` if the name is not registered.

@@ -1,9 +1,10 @@
 //! Makes the scheduler put a further pod beside a volume that is in use, as for a rolling update or a backup job.
 //!
 //! A volume's node affinity cannot change. It therefore excludes the hosts that have a label of this volume, which all other
-//! members get while one has the volume. The labels go when that member is down, long before its lease expires.
+//! members get while one has the volume. The labels go when that member is down, long before its lease expires, and
+//! also if only its driver is gone and the lease has expired.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use cairn_client_protocol::api::NodeState;
@@ -15,18 +16,24 @@ use crate::objects::{Host, Volume};
 
 /// Maximum number of these labels on a host, at 80 bytes each. A second pod of a further volume may wait on another host.
 const LABELS_MAX: usize = 2048;
+/// Number of volumes whose leases one pass checks.
+const LEASES_PER_PASS: usize = 8;
 
 /// The host of each volume that is in use, by the volume's label.
 type Reservations<'a> = BTreeMap<&'a str, &'a str>;
 
 pub(super) async fn run(context: &Context<'_>) -> Infallible {
+    let mut leases = Leases::default();
     loop {
         // Read the hosts first: a patch then fails if another voter has acted on a newer view meanwhile.
         let hosts = context.hosts.objects().await;
-        if let Ok(members) = context.members().await {
+        // An earlier release would never remove the labels.
+        if let (Ok(members), Ok(true)) = (context.members().await, context.is_upgraded().await) {
             let state = |host: &str| members.get(&names::member_of(host)).map(|member| member.state);
             let volumes = context.volumes.objects().await;
-            let reserved = reservations(volumes.values(), |host| state(host).is_some_and(|it| it != NodeState::Down));
+            leases.check_next(context, &volumes).await;
+            let leased = volumes.values().filter(|volume| !leases.expired.contains(&volume.metadata.uid));
+            let reserved = reservations(leased, |host| state(host).is_some_and(|it| it != NodeState::Down));
             for host in hosts.values() {
                 let labels = plan(host, state(&host.metadata.name).is_some(), &reserved);
                 if !labels.is_empty()
@@ -37,6 +44,31 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
             }
         }
         tokio::time::sleep(PASS_INTERVAL).await;
+    }
+}
+
+/// The checks of the volumes that name a host, which take turns.
+#[derive(Default)]
+struct Leases {
+    position: usize,
+    /// The uids of those that had no lease.
+    expired: BTreeSet<String>,
+}
+
+impl Leases {
+    async fn check_next(&mut self, context: &Context<'_>, volumes: &BTreeMap<String, Volume>) {
+        let has_host = |volume: &Volume| volume.metadata.annotation(HOST_ANNOTATION).is_some();
+        self.expired.retain(|uid| volumes.get(uid).is_some_and(has_host));
+        let next: Vec<_> =
+            volumes.values().filter(|it| has_host(it)).skip(self.position).take(LEASES_PER_PASS).collect();
+        self.position = if next.len() < LEASES_PER_PASS { 0 } else { self.position + LEASES_PER_PASS };
+        for (uid, name) in next.iter().filter_map(|volume| Some((&volume.metadata.uid, volume.name()?))) {
+            match context.cairn.show_lagging(&name).await {
+                Err(error) if error.retryable => return,
+                Ok(shown) if shown.lease.is_some() => self.expired.remove(uid),
+                _ => self.expired.insert(uid.clone()),
+            };
+        }
     }
 }
 
