@@ -16,8 +16,8 @@ use super::context::Context;
 use crate::api::{Deletion, Error};
 use crate::disposal::{Reclaim, plan};
 use crate::events::{Event, Subject};
-use crate::names::FINALIZER;
-use crate::objects::{ObjectRef, Pod, Volume};
+use crate::names::{DISCARD_ANNOTATION, FINALIZER};
+use crate::objects::{Claim, ObjectRef, Pod, Volume};
 
 /// Time for which a failed deletion is not reported, because the volume's last save may still be running.
 const QUIET_WAIT: Duration = Duration::from_secs(20);
@@ -50,8 +50,15 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
 
 async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Result<(), Report> {
     let metadata = &volume.metadata;
-    if !context.api.is_current(volume).await? {
+    // A new claim of the same name may be about to continue the data, and the cache may lack its volume.
+    let has_heir = reclaim == Reclaim::ObjectAndData && has_heir(context, volume).await?;
+    let (same, _) = context.api.list("", &[], |other: &Volume| other.segment() == volume.segment()).await?;
+    let is_current = same.iter().any(|other| other.metadata.resource_version == metadata.resource_version);
+    if has_heir || !is_current || plan(volume, same.iter(), SystemTime::now()) != Some(reclaim) {
         return Ok(());
+    }
+    if same.len() == 1 {
+        check_left(context, volume).await?;
     }
     if reclaim == Reclaim::ObjectAndData
         && let Some(name) = volume.name()
@@ -67,6 +74,24 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
         context.api.delete::<Volume>(&metadata.reference(), Deletion::Graceful).await?;
     }
     Ok(())
+}
+
+async fn has_heir(context: &Context<'_>, volume: &Volume) -> Result<bool, Error> {
+    let is_lasting = volume.parameters().is_some_and(|parameters| parameters.restore.is_some());
+    let Some(former) = volume.spec.claim_ref.as_ref().filter(|_| is_lasting) else { return Ok(false) };
+    let claim = context.api.get::<Claim>(&former.namespace, &former.name).await?;
+    Ok(claim.is_some_and(|claim| claim.spec.volume_name.is_empty()))
+}
+
+/// Keeps the object while a host retries its last save, because only the object can end that.
+async fn check_left(context: &Context<'_>, volume: &Volume) -> Result<(), Report> {
+    let Some(name) = volume.name() else { return Ok(()) };
+    let owner = context.find(&name).await?.and_then(|segment| segment.lease.and(segment.summary.owner));
+    owner.map_or(Ok(()), |owner| {
+        let command = format!("kubectl annotate pv {} {DISCARD_ANNOTATION}=", volume.metadata.name);
+        let hint = format!("make room for its last save there, or give that up with `{command}`");
+        Err(Report::invalid(format!("{name} is still on {owner}"), hint))
+    })
 }
 
 /// Returns whether the segment was deleted.

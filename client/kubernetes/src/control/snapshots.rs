@@ -64,12 +64,20 @@ async fn serve(context: &Context<'_>, content: &Content) -> Result<(), Report> {
     }
     match (plan(content), names::parse(&handle(content))) {
         (Some(Task::Take), name) => return take(context, content, &name?).await,
-        (Some(Task::Delete), Ok(name)) if context.find(&name).await?.is_some() => {
+        (Some(Task::Delete), Ok(name)) if is_disposable(context, content, &name).await? => {
             context.cairn.remove(context.cairn.new_request(), &name, None).await?;
         }
         _ => {}
     }
     Ok(context.api.finalize(content, FINALIZER).await.map(drop)?)
+}
+
+/// Returns whether a snapshot's segment exists, and no pin, static volume or other content needs it.
+async fn is_disposable(context: &Context<'_>, content: &Content, name: &Name) -> Result<bool, Report> {
+    let is_twin = |other: &Content| other.metadata.uid != content.metadata.uid && handle(other) == name.as_str();
+    let is_shared = context.contents.objects().await.values().any(is_twin)
+        || context.volumes.objects().await.values().any(|volume| volume.segment() == Some(name.as_str()));
+    Ok(!is_shared && context.find(name).await?.is_some_and(|segment| segment.versions.iter().all(|it| !it.pinned)))
 }
 
 async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
