@@ -7,10 +7,11 @@
 //! - `provision`: creates a volume for each claim; `expansion`: grows it; `reclaim`: deletes it;
 //! - `snapshots`: takes and deletes snapshots; `copy`: the one operation behind snapshots, restores and clones;
 //! - `failover`: moves pods off failed hosts; `hosts`: labels, ends taints, and replaces lost members;
-//! - `reservations`: keeps all pods of a volume on one host;
+//! - `reservations`: keeps all pods of a volume on one host; `backups`: warns of missing backups;
 //! - `context`: the clients and caches that they share; `attempts`: their back-off.
 
 mod attempts;
+mod backups;
 mod context;
 mod copy;
 mod expansion;
@@ -47,6 +48,7 @@ pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bo
             never = reclaim::run(&context) => return never,
             never = reservations::run(&context) => return never,
             never = snapshots::run(&context) => return never,
+            never = backups::run(&context) => return never,
             never = hosts::run(&context) => return never,
             never = failover::run(&context, evict) => return never,
         }

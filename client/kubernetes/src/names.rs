@@ -24,6 +24,8 @@ pub(super) const HOST_ANNOTATION: &str = "csi.cairn.internal/host";
 /// Annotations of a PersistentVolume that count the requested saves, and those that its host has completed.
 pub(super) const SAVE_WANTED_ANNOTATION: &str = "csi.cairn.internal/save-wanted";
 pub(super) const SAVE_DONE_ANNOTATION: &str = "csi.cairn.internal/save-done";
+/// Annotation of a claim that says whether to `use` or `ignore` a `dataSource` that is in doubt.
+pub(super) const SOURCE_ANNOTATION: &str = "csi.cairn.internal/source";
 /// Taint of a failed host.
 pub(super) const TAINT: &str = "csi.cairn.internal/lease-expired";
 /// Finalizer that keeps a PersistentVolume until its reclaim policy has been applied.

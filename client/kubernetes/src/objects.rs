@@ -80,16 +80,23 @@ pub(super) struct Metadata {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) finalizers: Vec<String>,
-    pub(super) owner_references: Vec<ObjectRef>,
+    pub(super) owner_references: Vec<Owner>,
     deletion_timestamp: Option<String>,
-    /// Whether a claim was written with a source in a named namespace. By default, the API server drops such a source.
-    #[serde(rename = "managedFields", deserialize_with = "has_source_namespace")]
-    pub(super) had_source_namespace: bool,
+    /// Whether a claim was written with a source. The API server silently drops one that it does not support.
+    #[serde(rename = "managedFields", deserialize_with = "has_source")]
+    pub(super) had_source: bool,
 }
 
-fn has_source_namespace<'de, D: Deserializer<'de>>(managers: D) -> Result<bool, D::Error> {
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Owner {
+    pub(super) kind: String,
+}
+
+fn has_source<'de, D: Deserializer<'de>>(managers: D) -> Result<bool, D::Error> {
     let managers = Vec::<Value>::deserialize(managers)?;
-    Ok(managers.iter().any(|manager| manager.pointer("/fieldsV1/f:spec/f:dataSourceRef/f:namespace").is_some()))
+    let mut specs = managers.iter().filter_map(|manager| manager.pointer("/fieldsV1/f:spec"));
+    Ok(specs.any(|spec| spec.get("f:dataSource").or(spec.get("f:dataSourceRef")).is_some()))
 }
 
 impl Metadata {
@@ -179,6 +186,11 @@ pub(super) struct Resources {
 }
 
 impl Claim {
+    /// Returns whether the claim lives only as long as its pod.
+    pub(super) fn is_ephemeral(&self) -> bool {
+        self.metadata.owner_references.iter().any(|owner| owner.kind == "Pod")
+    }
+
     /// Returns whether a bound claim requests more than it has.
     pub(super) fn must_grow(&self) -> bool {
         self.status.phase == "Bound" && self.spec.resources.requests.bytes() > self.status.capacity.bytes()
@@ -194,6 +206,7 @@ pub(super) struct VolumeSpec {
     pub(super) capacity: Storage,
     pub(super) claim_ref: Option<ObjectRef>,
     pub(super) persistent_volume_reclaim_policy: String,
+    pub(super) storage_class_name: String,
     csi: Value,
     node_affinity: Value,
 }

@@ -16,6 +16,7 @@ use nix::mount::MsFlags;
 
 /// The attribute that lets a volume start empty if its name has no version.
 pub(crate) const CREATE: &str = "create";
+pub(crate) const RESTORE: &str = "restore";
 const KNOWN: &str = "every, replicas, keep, keepWithin, keepHourly, keepDaily, keepDeleted, lease, capture, sync, \
                      restore, enforceSize and pauseMax";
 /// Shortest lease. The fence needs a tenth of it, and an election half.
@@ -78,7 +79,7 @@ fn set(parameters: &mut Parameters, key: &str, value: &str) -> Result<(), String
         "capture" => parameters.has_mount = is_first(value, ["mount", "pause"])?,
         "sync" => parameters.is_synced = is_first(value, ["true", "false"])?,
         "enforceSize" => parameters.enforces_size = is_first(value, ["true", "false"])?,
-        "restore" => {
+        RESTORE => {
             parameters.restore =
                 Some(if is_first(value, ["auto", "confirm"])? { Restore::Auto } else { Restore::Confirm })
         }

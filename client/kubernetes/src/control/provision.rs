@@ -41,7 +41,19 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
     let class = claim.metadata.annotation(LEGACY_CLASS).unwrap_or(&claim.spec.storage_class_name);
     // Kubernetes itself reports a missing class.
     let Some(class) = classes.values().find(|it| it.metadata.name == class) else { return Ok(()) };
+    let mut class = class.clone();
+    if claim.is_ephemeral() {
+        class.parameters.remove(parameters::RESTORE);
+    }
+    let class = &class;
     let parameters = check(claim, class).map_err(|message| Report { hint: None, ..Report::internal(message) })?;
+    // An earlier release would delete the data with the claim.
+    if (parameters.keep_deleted.is_some() || parameters.restore.is_some()) && !context.is_upgraded().await? {
+        return Err(Report::invalid(
+            "keepDeleted and restore need a finished upgrade",
+            "see `cairn cluster upgrade`",
+        ));
+    }
     let moves_data = claim.spec.data_source_ref.is_some() || parameters.restore.is_some();
     // A stale cache must not bring back the volume of a deleted claim.
     if moves_data && !context.leads().await? || !context.api.is_current(claim).await? {
@@ -70,9 +82,9 @@ async fn fill(
         Some(mode) => backup::restore(context, &reference, mode).await?,
         None => (names::parse(&reference.segment())?, None),
     };
-    let Some(wanted) = &claim.spec.data_source_ref else { return Ok((name, origin)) };
+    let Some(wanted) = source::wanted(claim)? else { return Ok((name, origin)) };
     let target = Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None };
-    copy::once(context, source::find(context.api, claim, wanted), target).await?;
+    copy::once(context, source::find(context.api, claim, wanted, origin), target).await?;
     Ok((name, Some(format!("the {} {}", wanted.kind, wanted.name))))
 }
 
@@ -132,13 +144,9 @@ fn check_claim(claim: &Claim) -> Result<(), String> {
             ACCESS_MODES.join(" or ")
         ));
     }
-    let has_foreign_source = spec.data_source_ref.as_ref().map_or(claim.metadata.had_source_namespace, |source| {
-        source.namespace.as_ref().is_some_and(|namespace| *namespace != claim.metadata.namespace)
-    });
     let unsupported = [
         (spec.volume_mode == "Block", "volumeMode Block", "with volumeMode Filesystem"),
         (spec.selector.is_some(), "a selector", "without it, or create a volume that matches it"),
-        (has_foreign_source, "a source with a namespace", "in the namespace of its source, and omit that field"),
         (!spec.volume_attributes_class_name.is_empty(), "a volumeAttributesClassName", "without it"),
     ];
     match unsupported.into_iter().find(|(is_used, ..)| *is_used) {
@@ -185,7 +193,6 @@ mod tests {
             (json!({ "accessModes": ["ReadOnlyMany"] }), json!({}), "ReadOnlyMany"),
             (json!({ "volumeMode": "Block" }), json!({}), "Block"),
             (json!({ "selector": {} }), json!({}), "selector"),
-            (json!({ "dataSourceRef": { "namespace": "other" } }), json!({}), "namespace"),
             (json!({ "volumeAttributesClassName": "fast" }), json!({}), "volumeAttributesClassName"),
             (json!({}), json!({ "mountOptions": ["noatime", "hard"] }), "mountOptions"),
             (json!({}), json!({ "allowedTopologies": [{}] }), "allowedTopologies"),

@@ -23,11 +23,10 @@ pub(super) async fn restore(
 ) -> Result<(Name, Option<String>), Report> {
     let name = names::parse(&names::lasting_segment_of(&claim.namespace, &claim.name))?;
     check_unbound(context, claim, &name).await?;
-    // An earlier attempt may have imported the name without taking its history.
-    let only_import = context.find(&name).await?.is_some();
-    let options = TakeOptions { only_import, force: mode == Restore::Auto, ..TakeOptions::default() };
+    // Even if this cluster has the name, another one may have continued it.
+    let options = TakeOptions { force: mode == Restore::Auto, ..TakeOptions::default() };
     if let Err(error) = context.cairn.with_timeout(BUCKET_TIMEOUT).take_history(&name, options, None, drop).await {
-        return if error.code == Code::NotFound { Ok((name, None)) } else { Err(explain(error).into()) };
+        return if error.code == Code::NotFound { Ok((name, None)) } else { Err(explain(&name, error).into()) };
     }
     let head = context.cairn.show(&name).await?.summary.head;
     Ok((name, head.map(|head| format!("version {head} of an earlier claim"))))
@@ -43,11 +42,14 @@ async fn check_unbound(context: &Context<'_>, claim: &ObjectRef, name: &Name) ->
     Err(Report::invalid(message, "wait until that claim is deleted, or choose another name"))
 }
 
-fn explain(error: Error) -> Error {
+fn explain(name: &Name, error: Error) -> Error {
     let error = Error { message: format!("the claim waits for its backup: {error}"), ..error };
     match error.code {
         Code::Invalid | Code::Unavailable => {
             error.hint("run `cairn global status`, and check config.global and envFrom in the chart's values")
+        }
+        Code::Conflict => {
+            error.hint(format!("to continue from the bucket here, run `cairn global adopt {name} --force`"))
         }
         _ => error,
     }

@@ -5,13 +5,41 @@ use indicatif::HumanBytes;
 
 use crate::api::Api;
 use crate::control::copy::Source;
-use crate::names::{self, DRIVER};
+use crate::names::{self, DRIVER, SOURCE_ANNOTATION};
 use crate::objects::{Claim, Content, DataSource, Resource, Snapshot, Volume};
 
 /// A source with its size in bytes, if that is known.
 type Found = (Source, Option<u64>);
 
-pub(super) async fn find(api: &Api, claim: &Claim, wanted: &DataSource) -> Result<Source, Report> {
+/// Returns the source that a claim names, if any.
+pub(super) fn wanted(Claim { metadata, spec, .. }: &Claim) -> Result<Option<&DataSource>, Report> {
+    let source = spec.data_source_ref.as_ref();
+    let is_foreign = |source: &DataSource| source.namespace.as_ref().is_some_and(|it| *it != metadata.namespace);
+    if metadata.annotation(SOURCE_ANNOTATION) == Some("ignore") {
+        return Ok(None);
+    }
+    if source.map_or(metadata.had_source, is_foreign) {
+        let hint = format!(
+            "correct it, and create the claim again in the namespace of its source; to go on without that data, annotate \
+             the claim with {SOURCE_ANNOTATION}=ignore"
+        );
+        return Err(Report::invalid("the claim's source has a namespace, or a wrong apiGroup or kind", hint));
+    }
+    Ok(source)
+}
+
+/// Looks a source up. `replaced` describes the data that the claim would have without it.
+pub(super) async fn find(
+    api: &Api,
+    claim: &Claim,
+    wanted: &DataSource,
+    replaced: Option<String>,
+) -> Result<Source, Report> {
+    // A manifest may still name the source from which its volume began long ago.
+    if let Some(replaced) = replaced.filter(|_| claim.metadata.annotation(SOURCE_ANNOTATION) != Some("use")) {
+        let hint = format!("annotate the claim with {SOURCE_ANNOTATION}=use, or with {SOURCE_ANNOTATION}=ignore");
+        return Err(Report::invalid(format!("the dataSource would replace {replaced}"), hint));
+    }
     let DataSource { api_group, kind, name, .. } = wanted;
     let (source, size) = match (api_group.as_deref().unwrap_or_default(), kind.as_str()) {
         ("", "PersistentVolumeClaim") => of_claim(api, &get(api, claim, wanted).await?).await?,

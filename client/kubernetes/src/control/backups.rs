@@ -1,0 +1,53 @@
+//! Warns of the claims that would not get their data back, although their class says so.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::history::{HistoryStatus, ShowHistory};
+
+use super::context::Context;
+use crate::events::Event;
+use crate::objects::{Claim, ObjectRef, Volume};
+use crate::parameters::RESTORE;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Age of a save from which its missing upload is reported.
+const LAG_MAX: Duration = Duration::from_secs(600);
+
+pub(super) async fn run(context: &Context<'_>) -> Infallible {
+    loop {
+        for volume in context.volumes.objects().await.values() {
+            if let Some(claim) = volume.bound_claim()
+                && let Some(message) = trouble(context, volume, claim).await
+            {
+                context.kube.on_claim(claim, Event::warning("NotBackedUp", message));
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn trouble(context: &Context<'_>, volume: &Volume, claim: &ObjectRef) -> Option<String> {
+    let name = volume.name()?;
+    if volume.parameters()?.restore.is_none() {
+        let classes = context.classes.objects().await;
+        classes
+            .values()
+            .find(|class| class.metadata.name == volume.spec.storage_class_name)?
+            .parameters
+            .get(RESTORE)?;
+        let claim = context.api.get::<Claim>(&claim.namespace, &claim.name).await.ok()??;
+        let message = "the volume is older than its class's parameter restore, so a new claim would start empty; create the \
+                       claim again from a snapshot or a clone";
+        return (!claim.is_ephemeral()).then(|| message.into());
+    }
+    let why = match context.cairn.send(&ShowHistory { name: name.clone() }).await {
+        Ok(HistoryStatus { is_superseded: true, .. }) => "another cluster has taken its history".into(),
+        Ok(HistoryStatus { lag, .. }) if lag >= LAG_MAX => format!("its uploads are over {LAG_MAX:?} late"),
+        Err(error) if error.code == Code::Invalid => error.to_string(),
+        // A new volume has no segment, and a lost quorum has its own event.
+        _ => return None,
+    };
+    Some(format!("the bucket does not follow {name}: {why}; run `cairn cluster health` and `cairn global status`"))
+}
