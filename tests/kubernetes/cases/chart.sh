@@ -77,13 +77,10 @@ case_wrong_upgrade_stops_at_one_host() {
 
 # The other cases use a stand-in with BusyBox. This one installs the image and the chart that users build.
 case_image_of_the_dockerfile() {
-    local IMAGE=lab.invalid/cairn:debian via=1 uid
-    lab reset
-    lab up
-    discard_installation
+    local IMAGE=lab.invalid/cairn:debian uid
+    new_cluster
     quietly "$here/images/from-dockerfile" "$programs" "$state/image.tar" $IMAGE
     lab load-image "$state/image.tar"
-    lab postgres-image
     quietly helm install cairn "$state"/cairn-*.tgz --namespace $SYSTEM --create-namespace
     await_chart
     quietly in_driver 1 dpkg --status cairn
@@ -98,4 +95,24 @@ case_image_of_the_dockerfile() {
     await "the pod is replaced" is_replaced sync-0 "$uid"
     expect_note sync synced
     expect_note cuts saved
+}
+
+# As on MicroK8s, the kubelet has another root directory, and the usual one is a link to it.
+case_kubelet_in_another_directory() {
+    local HOSTS=(1) real=/var/snap/kubelet kubelet=/lab/tools/conda/bin/kubelet
+    new_cluster "mkdir -p $real /var/lib /run/real; ln -sfn $real /var/lib/kubelet
+        touch /run/real/kubelet; mount --bind --make-private $kubelet /run/real/kubelet
+        printf '#!/bin/sh\nexec /run/real/kubelet --root-dir $real \"\$@\"\n' > /run/kubelet; chmod +x /run/kubelet
+        mount --bind /run/kubelet $kubelet"
+    helm_install
+    new_namespace app
+    claim app cairn
+    app app app
+    await_claim_event app FailedMount "kubeletDir=$real"
+    expect "the pod" "$(field pod/app-0 .status.phase)" Pending
+    helm_upgrade --set kubeletDir=$real
+    write_note app kept
+    stop_app app
+    app app app
+    expect_note app kept
 }

@@ -1,5 +1,8 @@
 # Claims and pods that ask for something wrong or unusual.
 
+# await_reservation CLAIM HOST: waits until that host refuses the claim's pods.
+await_reservation() { await "host-$2 has the label of $1" matches "$(field "pvc/$1" .metadata.uid)" field "node/host-$2" .metadata.labels; }
+
 case_two_pods_on_one_claim() {
     use_chart
     start_app first 1 'every: never'
@@ -9,13 +12,76 @@ case_two_pods_on_one_claim() {
     app near first
     expect_note near shared
     schedule_only_on 2
+    await_reservation first 2
     app far first
-    await_claim_event first Waiting host-1
+    await_event Pod/far-0 FailedScheduling 'node affinity'
     stop_app first
     write_note near last
     quietly not is_ready far-0
     stop_app near
     expect_note far last
+}
+
+# pod_of_shared_claim PREFERRED-HOST RESTART-POLICY SCRIPT: prints a template.
+pod_of_shared_claim() {
+    echo "{metadata: {labels: {test: $2}}, spec: {restartPolicy: $2," \
+        "securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}," \
+        "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, preference:" \
+        "{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [host-$1]}]}}]}}," \
+        "containers: [{name: app, image: 'lab.invalid/postgres:1', command: [sh, -c, '$3']," \
+        "securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}," \
+        "volumeMounts: [{name: data, mountPath: /data}]}], volumes: [{name: data, persistentVolumeClaim: {claimName: shared}}]}}"
+}
+
+# Each further pod prefers a host that does not have the volume.
+case_rolling_update_and_backup_job() {
+    local host
+    use_chart
+    claim shared cairn
+    for host in 1 2; do
+        apply <<END
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, labels: {test: web}}
+spec:
+  selector: {matchLabels: {test: Always}}
+  template: $(pod_of_shared_claim $host Always "echo $host >> /data/runs; trap exit INT; while sleep 0.5; do :; done")
+END
+        quietly k rollout status deployment/web --timeout "${WAIT_SECONDS}s"
+        await_reservation shared 2
+        await_reservation shared 3
+    done
+    apply <<END
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: backup}
+spec: {schedule: '@yearly', jobTemplate: {spec: {backoffLimit: 0, template: $(pod_of_shared_claim 3 Never 'xargs < /data/runs')}}}
+END
+    quietly k create job backup --from cronjob/backup
+    quietly k wait job/backup --for condition=Complete --timeout "${WAIT_SECONDS}s"
+    expect "the backup" "$(k logs job/backup)" '1 2'
+}
+
+case_mount_options_of_a_class() {
+    use_chart
+    options='noexec, noatime' start_app app 1 ''
+    quietly matches noexec.*noatime in_app app 'grep " /data " /proc/mounts'
+}
+
+case_pin_outlives_its_namespace() {
+    local name volume
+    use_chart
+    start_app app 1 'every: 1s'
+    write_note app precious
+    await_save app
+    name=$(name_of app) volume=$(volume_of app)
+    stop_app app
+    quietly cairn pin "$name" --version "$(segment "$name" .head)"
+    quietly kubectl delete namespace "$namespace"
+    namespace=default await_event "PersistentVolume/$volume" VolumePinned "cairn rm $name"
+    expect "the note" "$(in_driver 1 sh -c "cairn load $name --out - 2> /dev/null | grep -ao precious")" precious
+    quietly cairn rm "$name" --yes
+    await "the volume is deleted" is_gone "pv/$volume"
 }
 
 case_access_mode_not_offered() {

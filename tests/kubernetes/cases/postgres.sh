@@ -5,10 +5,14 @@ read -ra DATABASES <<< "${CAIRN_TEST_DATABASES:-cuts sync}"
 
 start_postgres() { sed "s/NAME/$1/g" "$here/support/postgres.yaml" | apply; }
 
-# Sets `host` to that of the databases. They are kept from the previous case, if it was one of these.
 use_postgres() {
-    local database
     need_chart
+    start_databases
+}
+
+# Sets `host` to that of the databases. They are kept from the previous case, if it was one of these.
+start_databases() {
+    local database
     namespace=$(kubectl get namespaces --selector "test=postgres-$LEASE_SECONDS" --field-selector status.phase=Active \
         -o 'jsonpath={.items[*].metadata.name}')
     [ -n "$namespace" ] || new_namespace "postgres-$LEASE_SECONDS"

@@ -1,6 +1,8 @@
 # pgbench on volumes and on a directory of the host. They take turns, because the machine's speed varies.
 
 SAVE_SECONDS=10
+# Number of intervals between saves that a round measures.
+INTERVALS=6
 
 # cpu_of PATTERN HOST...: prints the CPU time of the matching processes, in hundredths of a second.
 cpu_of() {
@@ -11,15 +13,16 @@ cpu_of() {
 }
 cpu_times() { echo "$(cpu_of 'cairn kubernetes (driver|volume|guard)' 1) $(cpu_of 'cairnd start' 1) $(cpu_of 'cairnd start' 2 3)"; }
 
-# Prints the rate during two intervals, and the CPU times for one. An earlier interval gives both saves their full work.
+# Prints the rate of a round, and the CPU times for one interval. An earlier interval gives all saves their full work.
 pgbench_round() {
     local before rate
     before=$(cpu_times)
-    rate=$(in_app "$1" "pgbench --no-vacuum --client 4 --time $((3 * SAVE_SECONDS)) --progress 1 2>&1" |
+    rate=$(in_app "$1" "pgbench --no-vacuum --client 4 --time $(((INTERVALS + 1) * SAVE_SECONDS)) --progress 1 2>&1" |
         awk -v from=$SAVE_SECONDS '/^progress/ && $2 > from { sum += $4; count++ } END { print int(sum / count) }')
     # The last save must not fall into the next round.
     [[ $1 == @(host|sync) ]] || sleep $SAVE_SECONDS
-    echo "$rate $before $(cpu_times)" | awk '{ print $1, int(($5 - $2) / 3), int(($6 - $3) / 3), int(($7 - $4) / 3) }'
+    echo "$rate $before $(cpu_times)" |
+        awk -v n=$((INTERVALS + 1)) '{ print $1, int(($5 - $2) / n), int(($6 - $3) / n), int(($7 - $4) / n) }'
 }
 
 # sorted_column CLASS NUMBER
@@ -27,7 +30,8 @@ sorted_column() { cut -d' ' -f"$2" "$state/$1.rounds" | sort -n; }
 median_of() { sorted_column "$@" | sed -n 2p; }
 
 case_pgbench() {
-    local classes=(cuts host alone mount sync) class
+    local classes class
+    read -ra classes <<< "host ${CAIRN_TEST_DATABASES:-cuts alone mount sync}"
     use_chart
     schedule_only_on 1
     mkdir -m 777 "$state/host-1/var/lib/$namespace"

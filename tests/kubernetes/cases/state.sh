@@ -63,3 +63,32 @@ END
     not runs 2 "$uid" sh
     expect_note app saved
 }
+
+# A load would give the file another change time.
+case_restarted_pod_reuses_its_files() {
+    local class before
+    use_chart
+    start_app cuts 1 'every: never'
+    start_app sync 1 'sync: "true"'
+    for class in cuts sync; do
+        write_note $class first
+        before=$(in_app $class 'stat -c "%i %z" /data/note')
+        stop_app $class
+        schedule_only_on 1
+        app $class $class
+        expect "the file of $class" "$(in_app $class 'stat -c "%i %z" /data/note')" "$before"
+        move_app $class 2
+        write_note $class second
+        move_app $class 1
+        expect_note $class second
+    done
+    expect "files set aside" "$(find "$state"/host-*$HOST_DIR/volumes/*"$namespace"* -name 'data.replaced*')" ''
+}
+
+case_stopping_driver_saves_first() {
+    use_chart
+    start_app app 2 'every: never'
+    write_note app unsaved
+    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 2)"
+    expect "the note" "$(in_driver 1 sh -c "cairn load $(name_of app) --out - 2> /dev/null | grep -ao unsaved")" unsaved
+}

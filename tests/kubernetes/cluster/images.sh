@@ -58,6 +58,7 @@ finish_image() {
 cairn_image() {
     begin_image cairn 10001
     add_programs /usr/bin "$1/cairn" "$1/cairnd"
+    install -m 644 -D -t "$image/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
     finish_image '{"User": "10001:10001", "Cmd": ["cairnd", "--help"]}' lab.invalid/cairn:{1,2} \
         "$(sed -n 's/^ *image: //p' "$here/../../deploy/kubernetes/found.yaml")"
 }

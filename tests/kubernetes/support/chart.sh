@@ -30,9 +30,20 @@ install_chart() {
 }
 
 await_chart() {
-    await "all hosts vote" prints 3 voters
+    await "all hosts vote" prints ${#HOSTS[@]} voters
     quietly kubectl rollout status daemonset/cairn --namespace $SYSTEM --timeout "${WAIT_SECONDS}s"
     await "no host is tainted" prints '' taints
+}
+
+# new_cluster [COMMANDS]: an empty cluster with the images, on `HOSTS`. Host 1 runs the commands when it boots.
+new_cluster() {
+    lab reset
+    install -D /dev/stdin "$state/host-1/etc/rc.local" <<< "${1:-}"
+    lab up ${#HOSTS[@]}
+    discard_installation
+    lab cairn-image "$programs"
+    lab postgres-image
+    via=1
 }
 
 # Leaves the chart installed on three healthy hosts. `$via` is the host whose node `cairn` asks.
@@ -45,7 +56,7 @@ need_chart() {
 # Deletes the applications of earlier cases, and creates a namespace with the strictest Pod Security level.
 new_namespace() {
     namespace=$1-$(now | tail -c 7)
-    quietly kubectl delete statefulsets,pods --all-namespaces --selector test --wait=false
+    quietly kubectl delete deployments,statefulsets,pods --all-namespaces --selector test --wait=false
     quietly kubectl delete namespaces,storageclasses --selector test --wait=false
     quietly kubectl create namespace "$namespace"
     quietly kubectl label namespace "$namespace" "test=$1" pod-security.kubernetes.io/enforce=restricted

@@ -19,7 +19,7 @@ containers_of() { field "pod/$1" '.status.containerStatuses[*].containerID}{.sta
 
 schedule_anywhere() { quietly kubectl uncordon "${HOSTS[@]/#/host-}"; }
 schedule_only_on() {
-    quietly kubectl cordon --selector "kubernetes.io/hostname!=host-$1"
+    [ ${#HOSTS[@]} = 1 ] || quietly kubectl cordon --selector "kubernetes.io/hostname!=host-$1"
     quietly kubectl uncordon "host-$1"
 }
 

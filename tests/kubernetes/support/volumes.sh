@@ -1,28 +1,33 @@
 # Classes, claims, and a small application that keeps a file open.
 
-# class NAME PARAMETERS-AS-YAML
+# class NAME PARAMETERS-AS-YAML: the variable `options` has its mount options.
 class() {
     apply <<END
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: $1, labels: {test: class}}
 provisioner: $DRIVER
+allowVolumeExpansion: true
+mountOptions: [${options:-}]
 parameters: {$2}
 END
 }
 
-# claim NAME CLASS [ACCESS-MODE [FURTHER-FIELDS]]
+# claim NAME CLASS [ACCESS-MODE [FURTHER-FIELDS]]: the variable `size` has its request.
 claim() {
     apply <<END
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: $1}
-spec: {storageClassName: "$2", accessModes: [${3:-ReadWriteOnce}], resources: {requests: {storage: 1Gi}}, ${4:-}}
+spec: {storageClassName: "$2", accessModes: [${3:-ReadWriteOnce}], resources: {requests: {storage: ${size:-1Gi}}}, ${4:-}}
 END
 }
 
+await_bound() { await "the claim $1 is bound" prints Bound field "pvc/$1" .status.phase; }
+volume_of() { field "pvc/$1" .spec.volumeName; }
+
 # Prints the name under which Cairn keeps a claim.
-name_of() { field "pv/$(field "pvc/$1" .spec.volumeName)" .spec.csi.volumeHandle; }
+name_of() { field "pv/$(volume_of "$1")" .spec.csi.volumeHandle; }
 segment() { cairn show "$1" | jq -er "$2"; }
 
 # Waits for a version that has all earlier writes to a busy volume. The next version may have been cut already.

@@ -1,0 +1,122 @@
+# PostgreSQL in clusters of its own: after the loss of a whole cluster, on one host, and through an upgrade from a release.
+
+# The same manifests in any cluster. `plain` has no parameter `restore`.
+apply_shop() {
+    local name
+    namespace=shop
+    quietly kubectl create namespace shop
+    await "the namespace admits pods" k get serviceaccount default
+    class cuts 'restore: auto'
+    class careful 'restore: confirm, every: 1s'
+    class plain 'every: 1s'
+    start_postgres cuts
+    for name in careful plain; do
+        claim $name $name
+        app $name $name
+    done
+}
+
+expect_no_note() { expect "the note of $1" "$(in_app "$1" 'find /data -name note')" ''; }
+
+case_postgres_loses_its_cluster() {
+    local saved name began HOSTS=("${HOSTS[@]}")
+    create_bucket
+    trap 'stop_clients; stop_bucket; rm -r "$bucket"' EXIT
+    new_cluster
+    start_bucket
+    install_with_bucket
+    apply_shop
+    for name in careful plain; do write_note $name first; done
+    quietly sql cuts 'select 1'
+    quietly kubectl delete namespace shop
+    apply_shop
+    expect_note careful first
+    expect_no_note plain
+
+    start_clients cuts
+    await_rows cuts
+    for name in careful plain; do write_note $name second; done
+    await_upload careful
+    saved=$(now)
+    await_upload data-cuts-0
+    lab down
+    stop_bucket
+    cp "$state/cuts.ledger" "$bucket/"
+
+    HOSTS=(1)
+    new_cluster
+    install_with_bucket
+    apply_shop
+    await_claim_event data-cuts-0 ProvisioningFailed 'waits for its backup.*cairn global status'
+    expect_no_note plain
+    expect "the database" "$(field pod/cuts-0 .status.phase)" Pending
+    start_bucket
+    began=$(now)
+    start_clients cuts
+    cat "$bucket/cuts.ledger" >> "$state/cuts.ledger"
+    DATABASES=(cuts)
+    await_successors "$began"
+    check_rows cuts "$saved"
+    await_claim_event careful ProvisioningFailed 'cairn global adopt kubernetes/shop/careful --force'
+    quietly cairn global adopt kubernetes/shop/careful --force
+    expect_note careful second
+    await_upload data-cuts-0
+
+    write_note plain seed
+    stop_app careful
+    quietly k delete pvc careful
+    clone_claim careful careful plain
+    await_claim_event careful ProvisioningFailed 'would replace version'
+    quietly k annotate pvc careful "$DRIVER/source=use"
+    app careful careful
+    expect_note careful seed
+    quietly kubectl delete storageclass plain
+    class plain 'restore: auto'
+    await_claim_event plain NotBackedUp 'would start empty'
+}
+
+# `sync` needs a second host.
+case_postgres_on_one_host() {
+    local HOSTS=(1) DATABASES=(cuts) began
+    new_cluster
+    helm_install
+    await_chart
+    start_databases
+    helm_upgrade --set "image=$(other_image)"
+    check_databases
+    began=$(now)
+    lab kill-node 1
+    lab start-node 1
+    ledger cuts > "$state/earlier.ledger"
+    start_clients cuts
+    cat "$state/earlier.ledger" >> "$state/cuts.ledger"
+    await_successors "$began"
+    check_databases
+}
+
+case_postgres_upgrade_from_release() {
+    local release=0.3.0 commit=dcadb006 began
+    programs=${CAIRN_RELEASED:?run tests/build-releases.sh}/$release new_cluster
+    git -C "$root" archive $commit deploy | tar -x -C "$state"
+    CHART=$state/deploy/helm/cairn helm_install
+    await_chart
+    start_databases
+    lab cairn-image "$programs"
+    helm_upgrade --set "image=$(other_image)"
+    quietly eventually cairn cluster upgrade --now
+    check_databases
+    expect "instances of cuts" "$(instances cuts)" 1
+
+    resize data-cuts-0 2Gi
+    await "the claim has grown" prints 2Gi field pvc/data-cuts-0 .status.capacity.storage
+    # This volume has no label for the scheduler, so a second pod can reach another host.
+    schedule_only_on "$via"
+    app far data-cuts-0
+    await_claim_event data-cuts-0 Waiting "host-$host"
+    stop_app far
+    await_cut
+    began=$(now)
+    lab kill-node "$host"
+    await "cuts resumes" first_row_since cuts "$began"
+    check_databases "$saved"
+}

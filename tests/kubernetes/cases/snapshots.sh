@@ -1,0 +1,72 @@
+# Snapshots, restores and clones.
+
+# The volume has no periodic save, so each copy must ask for one.
+case_snapshots_and_clones() {
+    local volume
+    use_chart
+    need_snapshots
+    start_app app 2 'every: never'
+    write_note app first
+    take_snapshot first app
+    write_note app second
+    clone_claim clone cairn app
+    await_bound clone
+    write_note app third
+    volume=$(volume_of app)
+    stop_app app
+    quietly k delete pvc app
+    await "the source is deleted" is_gone "pv/$volume"
+    restore_claim restored cairn first
+    await_bound restored
+    expect "snapshots" "$(snapshots_in_namespace)" 1
+    delete_snapshot first
+    expect "snapshots" "$(snapshots_in_namespace)" 0
+    app clone clone
+    app restored restored
+    expect_note clone second
+    expect_note restored first
+}
+
+case_wrong_sources() {
+    local owner
+    use_chart
+    need_snapshots
+    claim unused cairn
+    await_bound unused
+    take_snapshot empty unused
+    size=1Mi restore_claim small cairn empty
+    await_claim_event small ProvisioningFailed 'at least that size'
+
+    owner=$namespace namespace=$namespace-other
+    quietly kubectl create namespace "$namespace"
+    quietly kubectl label namespace "$namespace" test=other
+    restore_claim absent cairn empty
+    clone_claim deleted cairn unused
+    claim foreign cairn '' "dataSourceRef: {apiGroup: $SNAPSHOT_API, kind: VolumeSnapshot, name: empty, namespace: $owner}"
+    claim mistyped cairn '' 'dataSource: {kind: VolumeSnapshot, name: empty}'
+    await_claim_event mistyped ProvisioningFailed apiGroup
+    await_claim_event absent ProvisioningFailed 'VolumeSnapshot empty does not exist'
+    await_claim_event deleted ProvisioningFailed 'Claim unused does not exist'
+    await_claim_event foreign ProvisioningFailed 'in the namespace of its source'
+    expect "the claims" "$(field pvc '.items[*].status.phase')" 'Pending Pending Pending Pending'
+    quietly k annotate pvc mistyped "$DRIVER/source=ignore"
+    await_bound mistyped
+}
+
+case_postgres_snapshot() {
+    local database began
+    use_postgres
+    need_snapshots
+    for database in "${DATABASES[@]}"; do
+        began=$(now)
+        take_snapshot "$database" "data-$database-0"
+        figure "$database: the snapshot takes" "$(since "$began")"
+        quietly sql "$database" 'delete from rows'
+        stop_app "$database"
+        quietly k delete pvc "data-$database-0"
+        restore_claim "data-$database-0" "$database" "$database"
+        start_postgres "$database"
+        check_rows "$database" "$began"
+        delete_snapshot "$database"
+    done
+}
