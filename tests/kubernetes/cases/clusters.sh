@@ -16,8 +16,6 @@ apply_shop() {
     done
 }
 
-expect_no_note() { expect "the note of $1" "$(in_app "$1" 'find /data -name note')" ''; }
-
 case_postgres_loses_its_cluster() {
     local saved name began HOSTS=("${HOSTS[@]}")
     create_bucket
@@ -48,7 +46,6 @@ case_postgres_loses_its_cluster() {
     install_with_bucket
     apply_shop
     await_claim_event data-cuts-0 ProvisioningFailed 'waits for its backup.*cairn global status'
-    expect_no_note plain
     expect "the database" "$(field pod/cuts-0 .status.phase)" Pending
     start_bucket
     began=$(now)
@@ -57,6 +54,7 @@ case_postgres_loses_its_cluster() {
     DATABASES=(cuts)
     await_successors "$began"
     check_rows cuts "$saved"
+    expect_no_note plain
     await_claim_event careful ProvisioningFailed 'cairn global adopt kubernetes/shop/careful --force'
     quietly cairn global adopt kubernetes/shop/careful --force
     expect_note careful second

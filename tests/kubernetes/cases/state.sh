@@ -31,7 +31,7 @@ case_used_volume_does_not_start_empty() {
     expect "the pod" "$(field pod/app-0 .status.phase)" Pending
     expect "names" "$(names_in_namespace)" 0
     quietly kubectl annotate pv "$(field pvc/app .spec.volumeName)" "$DRIVER/used-"
-    expect "the note" "$(in_app app 'find /data -name note')" ''
+    expect_no_note app
 }
 
 # The host's directory moves to a file system of its own, which then shuts down. The kubelet's disk stays intact.

@@ -95,6 +95,7 @@ write_note() { quietly in_app "$1" "echo $2 > /data/note"; }
 
 # expect_note APP TEXT: the first pod that runs must have the note.
 expect_note() { expect "the note of $1" "$(in_app "$1" 'cat /data/note 2>&1; true')" "$2"; }
+expect_no_note() { expect "notes of $1" "$(in_app "$1" 'find /data -name note | wc -l')" 0; }
 
 uid_of() { field "pod/$1" .metadata.uid; }
 is_replaced() { not prints "$2" uid_of "$1" && is_ready "$1"; }
