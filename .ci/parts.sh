@@ -201,6 +201,16 @@ part_kubernetes() {
     tests/kubernetes/run "$programs" short
 }
 
+part cgroup-v2 '[CASE…] pods and containers on a host with only cgroup v2 and systemd, in an emulated guest' \
+    'client/guard client/kubernetes/src/agent client/kubernetes/src/volumes client/service deploy/helm/cairn/templates/daemonset
+     tests/debian.sh tests/guest.sh tests/kubernetes'
+part_cgroup-v2() {
+    need_test_programs
+    need openssl openssl
+    build cairn cairnd
+    tests/kubernetes/run --guest "$programs" "$@"
+}
+
 part lab '[CASE…] every case in that cluster, with optimised programs' ''
 part_lab() {
     need_all_programs

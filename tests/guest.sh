@@ -1,5 +1,6 @@
 # Helper for checks that need a feature which the host's kernel lacks: boots a machine of tests/debian.sh on Debian's own
 # kernel. QEMU emulates the processor, so KVM is not needed. The guest has no disk, no network device and no systemd.
+# tests/kubernetes/guest builds a guest that has all three.
 #
 #   . tests/need.sh
 #   . tests/debian.sh
@@ -17,18 +18,29 @@ guest_timeout=600
 # The kernel modules that a guest loads, in the order of their dependencies.
 guest_modules=(fuse)
 
-# `guest_create NAME [PACKAGE…]` works like debian_create, and unpacks the kernel beside the machine.
-guest_create() {
-    local name=$1 kernel=$debian/$1.kernel package module
-    debian_create "$@" busybox
+# `guest_unpack_kernel NAME` unpacks the kernel's package beside a machine, in $debian/NAME.kernel.
+guest_unpack_kernel() {
+    local name=$1 package
     package=$(debian_run "$name" apt-cache depends linux-image-cloud-amd64 | awk '/Depends: linux-image/ { print $2 }')
     debian_run "$name" env -C /tmp apt-get download -qq "$package"
-    dpkg --extract "$debian/$name"/tmp/linux-image-*.deb "$kernel"
+    dpkg --extract "$debian/$name"/tmp/linux-image-*.deb "$debian/$name.kernel"
+}
+
+# `guest_trim NAME` deletes a machine's downloads and documents.
+guest_trim() {
+    rm -rf "${debian:?}/$1"/{tmp/*,var/{lib,cache}/apt,usr/share/{doc,info,locale,man,zoneinfo}}
+}
+
+# `guest_create NAME [PACKAGE…]` works like debian_create, and unpacks the kernel beside the machine.
+guest_create() {
+    local name=$1 kernel=$debian/$1.kernel module
+    debian_create "$@" busybox
+    guest_unpack_kernel "$name"
     for module in "${guest_modules[@]}"; do
         install -Dt "$debian/$name/modules" "$(find "$kernel" -name "$module.ko*")"
     done
     # All files go into the initramfs, which an emulated processor unpacks slowly.
-    rm -rf "${debian:?}/$name"/{tmp/*,var/{lib,cache}/apt,usr/share/{doc,info,locale,man,zoneinfo}}
+    guest_trim "$name"
 }
 
 # `guest_check NAME FUNCTION…` boots the guest, and runs the functions in it until one fails. The guest's changes are lost.

@@ -12,10 +12,13 @@ running() {
 }
 stopped() { ! running "$1"; }
 
+has_own_mounts() { [ "$1" != control ] && ! is_guest "$1"; }
+
 on_control() { nsenter --target "$(pid_of control)" --net "$@"; }
 
 on_node() {
     local name=host-$1
+    if is_guest "$name"; then on_guest "$@"; return; fi
     shift
     (
         join_cgroups "$name"
@@ -60,8 +63,8 @@ remove_cgroups() {
 boot() {
     local name=$1 parent pid namespaces=(--net --uts --ipc --cgroup --pid)
     shift
-    # A mount namespace keeps all mounts of the host in use. Nodes detach them, and the control plane needs none.
-    [ "$name" = control ] || namespaces+=(--mount-proc)
+    # A mount namespace keeps all mounts of the host in use. Nodes detach them, and the control plane and QEMU need none.
+    if has_own_mounts "$name"; then namespaces+=(--mount-proc); fi
     halt "$name"
     make_cgroups "$name"
     (
@@ -79,7 +82,7 @@ boot() {
 fuse_connections() {
     local process
     process=/proc/$(pid_of "$1")
-    [ "$1" != control ] && [ -e "$process/root/run/booted" ] || return 0
+    has_own_mounts "$1" && [ -e "$process/root/run/booted" ] || return 0
     awk '$5 ~ "^/var/" && / - fuse[. ]/ { sub(/.*:/, "", $3); print $3 }' "$process/mountinfo" | sort -u
 }
 

@@ -48,25 +48,33 @@ node_root() {
     ldconfig -X
 }
 
-# The first process of a node.
-node_main() {
-    local n=$1 name=host-$1 address=${CONTROL%.*}.$((10 + $1)) other others
-    others=$(node_numbers | grep -vx "$n" || true)
-    hostname "$name"
-    node_root "$name"
-    await 60 "the network device" ip link show eth0
+# node_network N OTHERS: runs on host-N, and configures its network and that of its pods.
+node_network() {
+    local n=$1 others=$2 address=${CONTROL%.*}.$((10 + $1)) other
     ip link set lo up
     ip address add "$address/24" dev eth0
     ip link set eth0 up
     ip route add "$SERVICES" dev eth0
     for other in $others; do ip route add "${PODS%.*.*}.$other.0/24" via "${CONTROL%.*}.$((10 + other))"; done
     echo 1 > /proc/sys/net/ipv4/ip_forward
-
-    export PATH=$NODE_PATH HOME=/root
     cat > /etc/cni/net.d/lab.conflist <<END
 {"cniVersion": "1.0.0", "name": "lab", "plugins": [{"type": "bridge", "bridge": "cni0", "isGateway": true, "hairpinMode": true,
   "ipam": {"type": "host-local", "dataDir": "/var/lib/cni/networks", "subnet": "${PODS%.*.*}.$n.0/24", "routes": [{"dst": "$LAB"}]}}]}
 END
+}
+
+other_nodes() { node_numbers | grep -vx "$1" || true; }
+
+# The first process of a node.
+node_main() {
+    local n=$1 name=host-$1 address=${CONTROL%.*}.$((10 + $1)) others
+    others=$(other_nodes "$n")
+    hostname "$name"
+    node_root "$name"
+    await 60 "the network device" ip link show eth0
+    node_network "$n" "$others"
+
+    export PATH=$NODE_PATH HOME=/root
     [ ! -e /etc/rc.local ] || sh -e /etc/rc.local
 
     daemon "/lab/log/$name-containerd.log" containerd --config /lab/conf/containerd.toml
@@ -82,13 +90,22 @@ END
 }
 
 start_node() {
-    local name=host-$1
+    local name=host-$1 main=_node
     running "$name" && return
-    boot "$name" _node "$dir" "$1"
+    if is_guest "$name"; then main=_guest; fi
+    boot "$name" $main "$dir" "$1"
     on_control ip link delete "$name" 2> /dev/null || true
     # The hardware address survives a restart, as a machine's does.
     on_control ip link add "$name" type veth peer name eth0 address "02:00:00:00:00:$((10 + $1))" netns "$(pid_of "$name")"
     on_control ip link set "$name" master lab up
 }
 
-await_node() { await 600 "host-$1 to start" test -e "/proc/$(pid_of "host-$1")/root/run/booted"; }
+has_booted() {
+    if is_guest "host-$1"; then
+        on_guest "$1" test -e /run/booted < /dev/null
+    else
+        test -e "/proc/$(pid_of "host-$1")/root/run/booted"
+    fi
+}
+
+await_node() { await 600 "host-$1 to start" has_booted "$1"; }
