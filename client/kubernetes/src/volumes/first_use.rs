@@ -12,13 +12,16 @@ use crate::api::Api;
 use crate::names::USED_ANNOTATION;
 use crate::objects::Volume;
 
+/// Attempts to annotate a volume. The host adds its name at about the same time.
+const ATTEMPTS_MAX: u32 = 3;
+
 /// Returns the reason why a volume without a version must not start empty, or `None` if it may.
 pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<String>> {
     let name = spec.name.as_str();
     if !spec.parameters.may_create {
         return Ok(Some(format!(
-            "the cluster has no version of {name}; set volumeHandle to a name that `cairn ls` shows, or add create: \
-             \"true\" to volumeAttributes"
+            "the cluster has no version of {name}; set volumeHandle to a name that `cairn ls` shows, import it from \
+             the bucket with `cairn global adopt {name}`, or add create: \"true\" to volumeAttributes"
         )));
     }
     let (volumes, _) = api.list("", &[], |volume: &Volume| volume.segment() == Some(name)).await?;
@@ -35,10 +38,13 @@ pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<Str
 /// Annotates the PersistentVolume that is about to be published to `pod`.
 pub(super) async fn record(api: &Api, pod: &Pod) -> anyhow::Result<()> {
     let name = target::volume_name(&pod.target).unwrap_or_default().to_string_lossy();
-    let Some(volume) = api.get::<Volume>("", &name).await? else {
-        anyhow::bail!("the PersistentVolume {name} does not exist");
-    };
-    let is_recorded = volume.is_used() || api.annotate(&volume, json!({ USED_ANNOTATION: "true" })).await?;
-    anyhow::ensure!(is_recorded, "the PersistentVolume {name} has just changed; wait for the next attempt");
-    Ok(())
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(volume) = api.get::<Volume>("", &name).await? else {
+            anyhow::bail!("the PersistentVolume {name} does not exist");
+        };
+        if volume.is_used() || api.annotate(&volume, json!({ USED_ANNOTATION: "true" })).await? {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the PersistentVolume {name} keeps changing; wait for the next attempt")
 }
