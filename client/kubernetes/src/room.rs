@@ -8,6 +8,8 @@ use crate::events::Event;
 /// Number of entries that a cut can have.
 pub(crate) const ENTRIES_MAX: u64 = 1_000_000;
 const ENTRIES_WARNING: u64 = ENTRIES_MAX / 10 * 9;
+/// Part of its size from which a volume counts as full. An enforced size is never quite reached.
+const FULL_PERCENT: u64 = 90;
 /// Space that a volume's host needs, as a multiple of its files.
 const HOST_FACTOR: u64 = 5;
 /// The part of that which stays free between saves, for a staged version and a new base.
@@ -26,10 +28,10 @@ impl Room {
     pub(crate) fn judge(self, size: Option<u64>, host: &str, full_nodes: &[String]) -> Vec<Event> {
         let Usage { bytes, entries } = self.usage;
         let has = format!("the volume has {}", HumanBytes(bytes));
-        let exceeded = size.filter(|size| bytes > *size).map(|size| {
+        let full = size.filter(|size| bytes >= size / 100 * FULL_PERCENT).map(|size| {
             let message =
-                format!("{has}, but its size is {}; raise the claim's request, or delete files", HumanBytes(size));
-            Event::warning("SizeExceeded", message)
+                format!("{has}, and its size is {}; raise the claim's request, or delete files", HumanBytes(size));
+            Event::warning("VolumeFull", message)
         });
         let needed = bytes.saturating_mul(FREE_FACTOR);
         let shortage = if self.free < needed {
@@ -45,7 +47,7 @@ impl Room {
                 format!("the volume has {entries} entries, and saves fail beyond {ENTRIES_MAX}; delete files");
             (entries >= ENTRIES_WARNING).then_some(message)
         };
-        exceeded.into_iter().chain(shortage.map(|message| Event::warning("LowOnRoom", message))).collect()
+        full.into_iter().chain(shortage.map(|message| Event::warning("LowOnRoom", message))).collect()
     }
 }
 
@@ -67,8 +69,8 @@ mod tests {
     #[test]
     fn each_limit_has_its_warning() {
         for (size, free, entries, full_nodes, expected) in [
-            (100, 200, 1, vec![], "[]"),
-            (99, 200, 1, vec![], "its size is 99 B"),
+            (200, 200, 1, vec![], "[]"),
+            (100, 200, 1, vec![], "its size is 100 B"),
             (100, 199, 1, vec![], "here has 199 B free"),
             (100, 200, 1, vec!["there".into()], "fits on there"),
             (100, 200, 900_000, vec![], "900000 entries"),

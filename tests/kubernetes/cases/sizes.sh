@@ -21,6 +21,7 @@ case_sizes() {
     size=16Mi start_app hard 1 'enforceSize: "true"'
     containers=$(containers_of hard-0)
     quietly matches 'No space left' fill hard first 20
+    await_claim_event hard VolumeFull '16.00 MiB'
     quietly in_app hard 'rm /data/first'
     quietly matches written fill hard second 12
     resize hard 32Mi
@@ -30,7 +31,7 @@ case_sizes() {
     [[ $(not resize hard 8Mi 2>&1) == *'can not be less'* ]] || fail "the claim could shrink"
     expect "the containers" "$(containers_of hard-0)" "$containers"
 
-    await_claim_event soft SizeExceeded "raise the claim's request"
+    await_claim_event soft VolumeFull "raise the claim's request"
     await "the kubelet reports soft" prints '20 16' statistics 1 soft
     await "the kubelet reports hard" prints '24 32' statistics 1 hard
 }
