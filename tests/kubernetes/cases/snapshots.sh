@@ -2,7 +2,7 @@
 
 # The volume has no periodic save, so each copy must ask for one.
 case_snapshots_and_clones() {
-    local volume
+    local volume content name
     use_chart
     need_snapshots
     start_app app 2 'every: never'
@@ -19,7 +19,13 @@ case_snapshots_and_clones() {
     restore_claim restored cairn first
     await_bound restored
     expect "snapshots" "$(snapshots_in_namespace)" 1
-    delete_snapshot first
+    content=volumesnapshotcontent/$(content_of first)
+    name=$(field "$content" .status.snapshotHandle)
+    quietly cairn pin "$name" --version 1
+    delete_snapshot first &
+    await "the pin holds the snapshot" matches 'remove the pin' field "$content" .status.error
+    quietly cairn unpin "$name" --version 1
+    wait $!
     expect "snapshots" "$(snapshots_in_namespace)" 0
     app clone clone
     app restored restored

@@ -72,12 +72,19 @@ async fn serve(context: &Context<'_>, content: &Content) -> Result<(), Report> {
     Ok(context.api.finalize(content, FINALIZER).await.map(drop)?)
 }
 
-/// Returns whether a snapshot's segment exists, and no pin, static volume or other content needs it.
+/// Returns whether a snapshot's segment exists, and no static volume or other content needs it. Fails for a pin.
 async fn is_disposable(context: &Context<'_>, content: &Content, name: &Name) -> Result<bool, Report> {
     let is_twin = |other: &Content| other.metadata.uid != content.metadata.uid && handle(other) == name.as_str();
     let is_shared = context.contents.objects().await.values().any(is_twin)
         || context.volumes.objects().await.values().any(|volume| volume.segment() == Some(name.as_str()));
-    Ok(!is_shared && context.find(name).await?.is_some_and(|segment| segment.versions.iter().all(|it| !it.pinned)))
+    let Some(segment) = context.find(name).await?.filter(|_| !is_shared) else { return Ok(false) };
+    if segment.versions.iter().any(|version| version.pinned) {
+        return Err(Report::invalid(
+            format!("{name} is pinned"),
+            "remove the pin, or give the content the policy Retain",
+        ));
+    }
+    Ok(true)
 }
 
 async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
