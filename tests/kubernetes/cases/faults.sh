@@ -84,19 +84,18 @@ case_host_returns_with_an_empty_disk() {
     expect_note app saved
 }
 
+# No version can have directories that are nested so deeply.
 case_last_save_fails() {
-    local spool=$HOST_DIR/node/spool
     use_chart
     start_app app 1 'every: never'
-    quietly in_app app 'head -c 4000000 /dev/urandom > /data/large'
     write_note app unsaved
-    in_driver 1 sh -c "mount -o bind $spool $spool && mount -o remount,bind,ro $spool"
+    quietly in_app app "mkdir -p /data/$(printf 'deep/%.0s' {1..300})"
     move_app app 2
     await_claim_event app SaveFailed .
     sleep $((2 * LEASE_SECONDS))
     expect "the holder of the lease" "$(segment "$(name_of app)" .lease.owner)" host-1
     quietly not is_ready app-0
-    in_driver 1 umount -l $spool
+    rm -r "$state/host-1$HOST_DIR"/volumes/*"$namespace"*/data/deep
     expect_note app unsaved
 }
 
