@@ -192,7 +192,7 @@ async fn run_with_bucket(
     signals: &mut Signals,
 ) -> Result<u8, Report> {
     loop {
-        let home = Home::of_embedded(&bucket.node, globals.timeout()).await?;
+        let home = Home::of_embedded(&bucket.node.client(globals.timeout()), bucket.node.key_file()).await?;
         let notes = Notes::new(config.name.clone(), globals.output);
         if run_on_node(config, application, (&home, state, notes), Some(bucket), signals).await? == End::Done {
             return Ok(0);

@@ -17,7 +17,6 @@ use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};
 
-use super::bucket::EmbeddedNode;
 use super::nested::LOCK_SUFFIX;
 use super::staging::stand_in;
 use super::state::StatePath;
@@ -49,8 +48,9 @@ impl Home {
         Self::find_with(&Client::new(endpoints.to_vec(), limit), on_contact).await
     }
 
-    pub(crate) async fn of_embedded(node: &EmbeddedNode, limit: Duration) -> Result<Self, Report> {
-        Ok(Self { key: Some(node.key_file()), ..Self::find_with(&node.client(limit), None).await? })
+    /// Returns an embedded node, from a client that uses this key file.
+    pub(crate) async fn of_embedded(client: &Client, key: PathBuf) -> Result<Self, Report> {
+        Ok(Self { key: Some(key), ..Self::find_with(client, None).await? })
     }
 
     async fn find_with(all: &Client, on_contact: Option<OnContact>) -> Result<Self, Report> {

@@ -49,7 +49,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 use cairn_store::steering::{Retention, Rule};
 
-use crate::events::describe;
+use crate::message::describe;
 use directory::VolumeDir;
 use head_start::HeadStart;
 use plugin::{Plugin, Reason};

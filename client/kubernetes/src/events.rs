@@ -14,6 +14,7 @@ use serde_json::json;
 
 use self::outbox::Outbox;
 use super::api::{Api, Error};
+use super::message::describe;
 use super::names;
 use super::objects::{Claim, ObjectRef, StoredEvent, Volume};
 
@@ -47,11 +48,6 @@ impl Event {
     pub(super) fn failure(reason: &'static str, report: &Report) -> Self {
         Self::warning(reason, describe(report))
     }
-}
-
-/// Returns an error's message and hint as one line.
-pub(crate) fn describe(Report { message, hint, .. }: &Report) -> String {
-    hint.as_ref().map_or_else(|| message.clone(), |hint| format!("{message}; {hint}"))
 }
 
 /// The object that an event is about.

@@ -7,7 +7,7 @@
 //! - `disposal`: decides what remains of a deleted claim; `room`: judges whether a volume fits;
 //! - `rollout`: makes an upgrade wait for disruption budgets;
 //! - `api`, `objects`: the client of the API server; `events`: reports to users; `handle`: both together;
-//! - `names`: the names that Cairn and Kubernetes use for each other's objects.
+//! - `names`: the names that Cairn and Kubernetes use for each other's objects; `message`: an error as text.
 //!
 //! # The life of a volume
 //!
@@ -58,6 +58,7 @@ mod handle;
 mod health;
 mod host_dir;
 mod member;
+mod message;
 mod names;
 mod objects;
 mod parameters;

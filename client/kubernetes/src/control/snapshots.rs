@@ -13,7 +13,8 @@ use serde_json::json;
 use super::attempts::for_each;
 use super::context::Context;
 use super::copy::{self, Source, Target};
-use crate::events::{Event, describe};
+use crate::events::Event;
+use crate::message::describe;
 use crate::names::{self, SNAPSHOT_PREFIX};
 use crate::objects::{Content, ObjectRef, Volume};
 
