@@ -60,6 +60,9 @@ pub enum BenchCommand {
     ///
     /// An etcd operation is one put of --size bytes over gRPC. etcd is skipped if it is not on PATH, or if --size
     /// exceeds its request limit of about 1.5 MiB.
+    ///
+    /// Cairn saves from memory, as the library's `Source::bytes` does. Each run has a new etcd cluster. To stay
+    /// within etcd's quota, its measurement ends after 512 MiB, counting 4 KiB extra for each put.
     #[command(mut_arg("runs", |runs| runs.default_value("1")))]
     Small(SmallArgs),
     /// Commit metadata changes from one client and from many, compared with a 3-member etcd.

@@ -87,10 +87,14 @@ pub struct RunArgs {
     #[command(flatten)]
     #[expect(missing_docs, reason = "clap would add them to the help")]
     pub selection: SelectionArgs,
-    /// Give a loaded state, or a new state directory, to this user and group. Default: the saved ones if run as root.
+    /// Give a loaded state, or a new state directory, to this user and group, or with :GROUP only to this group.
+    /// Default: the saved ones if run as root.
     #[arg(long, value_name = "USER[:GROUP]")]
     pub(crate) owner: Option<Owner>,
-    /// Signal that asks the command to stop, such as INT or QUIT. Default: the signal that stops the agent, or else TERM.
+    /// Signal that asks the command to stop, such as INT or QUIT. Default: the signal that stops the agent, or else
+    /// TERM.
+    ///
+    /// One of HUP, INT, QUIT, ABRT, USR1, USR2, TERM, WINCH and PWR, or its number.
     #[arg(long, value_name = "SIGNAL", value_parser = stop_signal, allow_hyphen_values = true)]
     pub stop_signal: Option<i32>,
     /// Time the command gets to exit before it is killed, when the agent is stopped or cannot renew its lease in

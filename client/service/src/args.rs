@@ -24,7 +24,8 @@ pub enum ServiceCommand {
     /// Install an application on this machine, and wait until it runs or stands by.
     ///
     /// Run the same command on each machine that may run the application. It writes a unit for `cairn run --standby`,
-    /// which starts now and at every boot. Repeat it with other flags to change the unit.
+    /// which starts now and at every boot. Repeat it with other flags to change the unit. The command waits for at
+    /// most --timeout, by default 10 minutes.
     Add(Box<AddArgs>),
     /// Stop an application on this machine, and remove its unit. Its data stays.
     Rm {

@@ -16,7 +16,8 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 #[command(next_help_heading = "Global options")]
 #[expect(missing_docs, reason = "clap would add them to the help")]
 pub struct Globals {
-    /// Output format: a table, one JSON document, or one JSON object per line.
+    /// Output format: a table, one JSON document, or one line of JSON for each item of a list. Data goes to standard
+    /// output, and everything else to standard error.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
     pub output: Format,
     /// Nodes to send requests to, tried in order: HOST, HOST:PORT or unix:PATH, separated by commas. Without this

@@ -27,22 +27,28 @@ impl From<SelectionArgs> for Selection {
 /// Replication and retention options, shared by `save` and `run`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct CopiesArgs {
-    /// Number of other nodes that must hold a durable copy.
+    /// Number of other nodes that must hold a durable copy: 0 to 16.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(..=i64::from(REPLICAS_MAX)))]
     pub replicas: u8,
     /// Durable copies to wait for: on all of the other nodes, on more than half of them, on one of them, only on this
-    /// node (local), or on this node and in global storage (global). If neither --ack nor --replicas is given, one
-    /// copy is enough while a node is down, a cluster of one or two nodes makes the copies that it can, and the missing
-    /// copies are made later.
+    /// node (local), or on this node and in global storage (global).
+    ///
+    /// If neither --ack nor --replicas is given, one copy is enough while a node is down, a cluster of one or two
+    /// nodes makes the copies that it can, and the missing copies are made later.
     #[arg(long, value_enum, default_value = "all")]
     pub ack: AckArg,
     /// Accepted for compatibility. `disk` is the only value and has no effect.
     #[arg(long = "durability", hide = true, value_parser = ["disk"])]
     _durability: Option<String>,
-    /// Number of versions to keep from now on. Without this option, an existing name keeps as many as before.
+    /// Number of versions to keep from now on: 1 to 1024. Without this option, an existing name keeps as many as
+    /// before.
+    ///
+    /// A lower number applies even if the nodes are full.
     #[arg(long, allow_negative_numbers = true, value_name = "K", default_value_t = KEEP_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=i64::from(KEEP_MAX)))]
     pub keep: u32,
     /// Versions to upload to global storage from now on: always, background (only the newest), every:K, or never.
+    ///
+    /// With `always`, a save exits with 2 if the cluster has no global storage.
     #[arg(long, value_name = "WHICH")]
     pub archive: Option<Policy>,
     /// Whether `--ack` or `--replicas` was given. If not, fewer copies are accepted.

@@ -16,14 +16,16 @@ use cairn_store::segment::Kind;
 /// The flags of `cairn run` and `cairn save` for a bucket.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ToArgs {
-    /// Save to a bucket or a directory, without a cluster: s3://BUCKET/PREFIX, gs://…, az://… or a path with a slash.
-    /// CAIRN_GLOBAL_KEY names the key file that encrypts the data.
+    /// Save to a bucket or an existing directory, without a cluster: s3://BUCKET/PREFIX, gs://…, az://… or a path
+    /// with a slash.
+    ///
+    /// CAIRN_GLOBAL_KEY names the key file that encrypts the data. It is required unless --unencrypted is given.
     #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with_all = ["replicas", "ack", "archive"])]
     pub to: Option<String>,
     /// With --to: do not encrypt the data.
     #[arg(long, requires = "to")]
     unencrypted: bool,
-    /// With --to: fail if the name has no version yet, as after a mistake in the URL.
+    /// With --to: exit with 3 if the name has no version yet, as after a mistake in the URL.
     #[arg(long, requires = "to")]
     pub must_exist: bool,
     /// With --to: continue the history of a cluster that is gone.

@@ -57,8 +57,13 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Save a file or a directory under a name, with copies on other nodes.
+    ///
+    /// The new version is saved through this machine's node. A machine without a node uploads it.
     Save(Box<SaveArgs>),
     /// Load a version, by default the newest, onto a node, and optionally to a path.
+    ///
+    /// Loads onto the contacted node, and prints a report. If that node has no space, the command exits with 5
+    /// immediately.
     Load(Box<LoadArgs>),
     /// List segments.
     Ls(LsArgs),
@@ -67,10 +72,15 @@ pub(crate) enum Command {
     /// List the versions of a segment.
     History(HistoryArgs),
     /// Remove a segment with all its versions, or one version that is not pinned.
+    ///
+    /// Removing a segment also removes its pinned versions. The command warns if it removes pinned versions, or
+    /// leaves all remaining versions on one node. With JSON output, only the confirmation prompt has these warnings.
     Rm(RmArgs),
     /// Protect a version from retention.
     Pin(PinArgs),
     /// Unpin versions of a segment. Versions that were kept only by their pin are removed.
+    ///
+    /// Without --version, --label or --at, all versions are unpinned.
     Unpin(UnpinArgs),
     /// Keep older versions by age, hour, day or number, beside the newest ones.
     ///
@@ -94,9 +104,9 @@ pub(crate) enum Command {
     Maintenance(MaintenanceArgs),
     /// Print each committed change to a segment as one line of JSON.
     ///
-    /// Changes are printed in order and at least once. If some changes since --from are no longer available, the
-    /// output ends with a line of type "relist". List the segments again, then continue from the revision in that
-    /// line.
+    /// Changes are printed in order and at least once. Nodes keep the last 65,536 changes. If some changes since
+    /// --from are no longer available, the output ends with a line of type "relist". List the segments again, then
+    /// continue from the revision in that line.
     Watch(WatchArgs),
     /// Make the contacted node the owner of a segment.
     Claim(ClaimArgs),
@@ -106,7 +116,8 @@ pub(crate) enum Command {
     Release(ReleaseArgs),
     /// Print the spool of the node on this machine.
     ///
-    /// A file that is written there can be saved with --move, without a copy.
+    /// A file that is written there can be saved with --move, without a copy. Exits with 2 if the contacted node is
+    /// on another machine.
     Spool,
     /// Run a command under the failover agent, which saves its state for another node.
     ///
@@ -120,10 +131,13 @@ pub(crate) enum Command {
         command: ServiceCommand,
     },
     /// List the applications: where each runs, whether it is saved, and its standbys.
+    ///
+    /// Also shows the alarms and warnings of each application.
     Apps(AppsArgs),
     /// Keep the newest version on the contacted node, and print each new version.
     ///
-    /// If that node becomes unreachable and other endpoints are given, follows on the first of them that replies.
+    /// If that node does not reply for about 12 s and other endpoints are given, follows on the first of them that
+    /// replies.
     Follow(FollowArgs),
     /// Supervise a command on behalf of an agent.
     #[command(hide = true)]
@@ -210,7 +224,8 @@ pub(crate) enum Command {
     /// Benchmark the cluster against the machine's limits and other programs.
     ///
     /// Uses the cluster given by --endpoint or CAIRN_ENDPOINTS, or else starts a temporary one. `shaped`, `many`,
-    /// `repair` and `lead` always start their own.
+    /// `repair` and `lead` always start their own. A temporary cluster is closed unless --open is given, and
+    /// CAIRN_KEY is ignored for it.
     Bench {
         #[command(subcommand)]
         command: BenchCommand,

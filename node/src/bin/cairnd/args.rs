@@ -31,8 +31,16 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Show a failover: save a file, kill its owner, and load it on another node.
+    ///
+    /// Uses a temporary cluster, and compares the loaded file with the original.
     Demo(DemoArgs),
     /// Run a local test cluster until Ctrl-C.
+    ///
+    /// Prints `ready` when the cluster is up, and describes the cluster in DIR/cluster.json. With --dir, the same
+    /// command restarts the cluster. A dead node stays down until you run `cairnd start --config
+    /// DIR/NAME/cairnd.toml`.
+    ///
+    /// The nodes have repair.after set to 10s, and limits.down_after to 2s.
     Dev(DevArgs),
     /// Create or join a cluster, and run this machine's node.
     ///
@@ -44,8 +52,13 @@ pub(crate) enum Command {
     /// The cluster is closed to callers without a key, unless listen.insecure is set.
     Init(InitArgs),
     /// Add this node to an existing cluster. Safe to repeat.
+    ///
+    /// The node joins once the seed has connected back to it. Without --token, the command needs --seed, and uses
+    /// CAIRN_KEY, cluster.secret_file or a local key.
     Join(JoinArgs),
     /// Run a node that was set up by `up`, `init` or `join`.
+    ///
+    /// The node runs until it receives SIGTERM.
     Start(StartArgs),
     /// Check or print a configuration without starting a node.
     Config {
@@ -152,7 +165,7 @@ pub(crate) struct InitArgs {
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
     /// Show what this node knows and what may be lost, without changing anything.
@@ -259,8 +272,8 @@ pub(crate) struct DevArgs {
     /// nodes. Default: a temporary directory that is removed at exit.
     #[arg(long, value_parser = path())]
     pub(crate) dir: Option<PathBuf>,
-    /// First port to use; each node takes three. 0 picks free ports. Default: 7420, or the ports of the cluster that
-    /// is already in DIR.
+    /// First port to use; each node takes three consecutive ports. 0 picks free ports. Default: 7420, or the ports of
+    /// the cluster that is already in DIR.
     #[arg(long, value_name = "P")]
     pub(crate) base_port: Option<u16>,
     /// Set a configuration key on every node, for this run only. Can be repeated.

@@ -28,6 +28,9 @@ pub(crate) enum AccessCommand {
     /// Show whether the cluster is closed, and who still connects without a key.
     Status,
     /// Refuse callers without a key from now on. This cannot be undone.
+    ///
+    /// Every node must be up. The command asks for confirmation only if a caller may be locked out. Without a
+    /// terminal, it then needs --yes.
     Close(CloseArgs),
     /// Give the cluster a new key, for example after a node's disk was lost.
     ///
@@ -58,6 +61,8 @@ pub(crate) struct KeyRenewArgs {
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime)]
     pub(crate) span: Option<Duration>,
     /// Time for which the old key stays valid, so that the new one can be distributed.
+    ///
+    /// No key that the new one replaces stays valid for longer.
     #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "0s")]
     pub(crate) grace: Duration,
 }

@@ -16,16 +16,21 @@ pub(crate) enum GlobalCommand {
     Status,
     /// Download the newest backup of a cluster's metadata, for `cairn meta restore`.
     ///
-    /// Later changes that the cluster's manifests record are added to the backup.
+    /// Later changes that the cluster's manifests record are added to the backup. Exits with 4 if the cluster has no
+    /// global storage.
     Backup(StoredArgs),
     /// Restore a new cluster from another cluster's manifests, or continue one name's history.
     ///
-    /// Without NAME, the new cluster must have no segments. Safe to repeat. If a metadata backup exists, prefer `cairn global
-    /// backup` and `cairn meta restore`: they also restore pins and versions that are not archived.
+    /// Without NAME, the new cluster must have no segments. Safe to repeat. If a metadata backup exists, prefer
+    /// `cairn global backup` and `cairn meta restore`: they also restore pins and versions that are not archived.
     ///
     /// Asks for confirmation on a terminal. Without a terminal it proceeds, even without --yes.
+    ///
+    /// Without global storage, the command exits with 4, or with 2 if NAME is given.
     Adopt(AdoptArgs),
     /// Print a new key that encrypts histories, for CAIRN_GLOBAL_KEY or global.key.
+    ///
+    /// The key is printed as plain text in every output format.
     Key {
         /// Add the key to FILE instead. It encrypts from the next start on, and the former keys still decrypt.
         #[arg(long, value_name = "FILE", value_parser = path())]

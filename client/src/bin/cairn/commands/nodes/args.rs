@@ -17,7 +17,7 @@ pub(crate) enum NodeCommand {
     /// Move all copies and ownership off a node.
     ///
     /// The node's segments have no owner until they are claimed again. The command waits until the node is empty, and
-    /// reports anything that blocks the drain. The drain continues if the command is interrupted.
+    /// reports anything that blocks the drain. The drain continues if the command is interrupted or times out.
     Drain(DrainArgs),
     /// Stop draining a node, so that it accepts copies again.
     Undrain(NodeNameArgs),
@@ -50,7 +50,7 @@ pub(crate) struct DrainArgs {
     /// Start the drain and return without waiting.
     #[arg(long)]
     pub(crate) detach: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
     /// Show what would be moved, and change nothing.
@@ -65,7 +65,7 @@ pub(crate) struct NodeRemoveArgs {
     /// Remove a node that is down even if it holds the last copy of a version. Such versions are lost.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
     /// Show what would be lost, and change nothing.

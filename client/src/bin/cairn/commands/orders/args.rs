@@ -71,7 +71,8 @@ pub(crate) struct MoveArgs {
     pub(crate) to: Option<NodeName>,
     /// Wait until the application is healthy there, and fail if it is not within TIME (default: 2m).
     ///
-    /// An application is healthy once its --health check passes or, without a check, once it has run for 5 s.
+    /// An application is healthy once its --health check passes or, without a check, once it has run for 5 s. The
+    /// command exits with 4 if the application leaves that node, and with 5 on time-out.
     #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "2m", value_parser = duration::parse)]
     pub(crate) wait_healthy: Option<Duration>,
 }

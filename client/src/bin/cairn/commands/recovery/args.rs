@@ -15,6 +15,8 @@ pub(crate) enum MetaCommand {
     ///
     /// Nodes that join with their old data directories (`cairnd join --adopt`) supply the copies. Restored segments
     /// have no owner. `cairn claim` gives them one, in an epoch higher than any before.
+    ///
+    /// Asks for confirmation on a terminal. Without a terminal it needs --yes.
     Restore(RestoreArgs),
 }
 
@@ -26,7 +28,7 @@ pub(crate) struct RecoverArgs {
     /// Set a configuration key, overriding the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
     /// Show which metadata this node has and what may be lost, and change nothing.
@@ -39,7 +41,7 @@ pub(crate) struct RecoveryArgs {
     /// End the recovery. The cluster resumes deleting orphaned copies and repairing under-replicated versions.
     #[arg(long)]
     pub(crate) end: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long, requires = "end")]
     pub(crate) yes: bool,
     /// Show the progress of the recovery without ending it.

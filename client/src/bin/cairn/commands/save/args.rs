@@ -42,6 +42,8 @@ pub(crate) struct SaveArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "E", env = "CAIRN_EPOCH", hide_env_values = true, value_parser = epoch)]
     pub(crate) epoch: Option<Epoch>,
     /// Request id: a UUID or a text of at most 255 bytes. A retry with the same id returns the same result.
+    ///
+    /// The result is not marked as a repetition.
     #[arg(long, value_name = "ID", value_parser = request_id::id_of)]
     pub(crate) request_id: Option<RequestId>,
     /// Label the version, and the segment until K= removes it there. Can be repeated.
@@ -50,15 +52,19 @@ pub(crate) struct SaveArgs {
     /// Pin the version, so that retention never removes it.
     #[arg(long, conflicts_with = "to")]
     pub(crate) pin: bool,
-    /// Move FILE into the node's storage instead of copying it. Not for directories. If the command is killed, FILE may
-    /// remain as a read-only hard link to the node's copy: save it again, or replace it with a copy, before writing to it.
+    /// Move FILE into the node's storage instead of copying it. Not for directories.
+    ///
+    /// If the command is killed, FILE may remain as a read-only hard link to the node's copy: save it again, or
+    /// replace it with a copy, before writing to it.
     #[arg(long = "move", conflicts_with = "to")]
     pub(crate) take: bool,
     /// Send the bytes to the contacted node over the network. By default, only a machine without a node does that.
     #[arg(long)]
     pub(crate) upload: bool,
-    /// Make the contacted node the owner first, unless another node holds a lease. A CI job then keeps saving while the
-    /// previous owner is down.
+    /// Make the contacted node the owner first, unless another node holds a lease.
+    ///
+    /// A CI job then keeps saving while the previous owner is down. The node stays the owner even if the save fails.
+    /// Needs the rights `watch` and `claim`.
     #[arg(long)]
     pub(crate) claim: bool,
     /// Save an empty standard input as an empty version.

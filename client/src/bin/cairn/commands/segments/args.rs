@@ -23,7 +23,9 @@ const CLOCK_SKEW_MILLIS_MAX: u64 = 5 * 60_000;
 /// The segments that a command acts on.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct NamesArgs {
-    /// Names of the segments. With several, each gets its own result or error.
+    /// Names of the segments.
+    ///
+    /// With several, each gets its own result or error. The exit code is that of the first failure.
     #[arg(value_name = "NAME", required_unless_present = "prefix")]
     pub(crate) names: Vec<Name>,
     /// Act on all names that start with PREFIX.
@@ -39,10 +41,15 @@ pub(crate) struct WhichArgs {
     #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
     pub(crate) version: Option<Version>,
     /// Use the newest version that was saved with this label. Can be repeated.
+    ///
+    /// The version must have all the given labels. If one of the names has no such version, nothing is done.
     #[arg(long = "label", value_name = "K=V", value_parser = crate::commands::save::args::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Use the newest version that was saved by then: a duration before now, a date, or a time, in UTC
-    /// unless it has an offset.
+    /// Use the newest version that was saved by then: a duration before now, a date, or a time, in UTC unless it has
+    /// an offset.
+    ///
+    /// Only versions that are still kept count. A date means the start of that day, and a time without a fraction
+    /// includes that whole second. A time more than five minutes ahead is refused.
     #[arg(long, value_name = "WHEN", value_parser = end_of)]
     pub(crate) at: Option<WallTime>,
 }
@@ -69,12 +76,19 @@ pub(crate) struct LoadArgs {
     /// Load on another node. The printed path is on that node.
     #[arg(long, value_name = "NODE")]
     pub(crate) on: Option<NodeName>,
-    /// Also write the version to PATH, or to standard output if PATH is -. A saved directory is unpacked at PATH, or
-    /// written to standard output as a tar stream. An empty directory at PATH is replaced. With /dev/null, the
-    /// version is only verified. With several names, each is written to PATH/NAME.
+    /// Also write the version to PATH, or to standard output if PATH is -.
+    ///
+    /// A saved directory is unpacked at PATH, and replaces an empty directory there. It may still appear if the load
+    /// is interrupted during its final sync. With several names, each is written to PATH/NAME, so no name may be
+    /// below another.
+    ///
+    /// With -, a directory is written as a tar stream, and the report goes to standard error. With /dev/null, the
+    /// version is only verified. Other devices are refused.
     #[arg(long, value_name = "PATH", value_parser = path())]
     pub(crate) out: Option<PathBuf>,
     /// Also make the node the owner.
+    ///
+    /// The claim may succeed even if the command is then interrupted.
     #[arg(long)]
     pub(crate) claim: bool,
     /// With --claim: lease duration, 1s to 1h. Other nodes cannot claim the name until the lease expires.
@@ -87,8 +101,10 @@ pub(crate) struct LoadArgs {
     /// the file at the printed path is deleted after an hour.
     #[arg(long, conflicts_with_all = ["claim", "labels", "at", "prefix"])]
     pub(crate) stale: bool,
-    /// With `global`, load from the cluster's global storage, not from other nodes. With a URL, read the history in that
-    /// bucket or directory, without a cluster.
+    /// With `global`, load from the cluster's global storage, not from other nodes. With a URL, read the history in
+    /// that bucket or directory, without a cluster.
+    ///
+    /// A URL needs --out, and room for a second copy beside PATH.
     #[arg(long, value_parser = source, value_name = "SOURCE", conflicts_with = "stale")]
     pub(crate) from: Option<FromArg>,
     /// With --from URL: the data has no encryption key.
@@ -97,14 +113,19 @@ pub(crate) struct LoadArgs {
     /// Write only this byte range. Not supported when a directory is unpacked.
     #[arg(long, value_name = "OFFSET:LEN", value_parser = range, requires = "out")]
     pub(crate) range: Option<Range>,
-    /// Replace PATH without asking. A file is overwritten. A directory is kept as PATH.replaced, unless it was loaded
-    /// there and has not changed since.
+    /// Replace PATH without asking.
+    ///
+    /// A file is overwritten. A machine without a node then receives only the changed blocks.
+    ///
+    /// A directory is kept as PATH.replaced, unless it was loaded there and has not changed since. The newest nine
+    /// such directories are kept. PATH may be the working directory, but must not be or contain a mount point.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
     /// Make PATH a read-only hard link to the node's copy, with that copy's mode and owner. Not for directories.
     #[arg(long, requires = "out", conflicts_with = "range")]
     pub(crate) link: bool,
-    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
+    /// Give the loaded files to this user and group, or with :GROUP only to this group. Default: the saved ones if
+    /// run as root.
     #[arg(long, value_name = "USER[:GROUP]", requires = "out", conflicts_with = "link")]
     pub(crate) owner: Option<Owner>,
     /// Do not make the node write or keep a file. The printed path may be null, or may vanish at any time. In a call,
@@ -130,7 +151,8 @@ pub(crate) struct FollowArgs {
     /// Replace an existing PATH.
     #[arg(long, requires = "out")]
     pub(crate) force: bool,
-    /// Give the loaded files to this user and group. Default: the saved ones if run as root.
+    /// Give the loaded files to this user and group, or with :GROUP only to this group. Default: the saved ones if
+    /// run as root.
     #[arg(long, value_name = "USER[:GROUP]", requires = "out")]
     pub(crate) owner: Option<Owner>,
 }
@@ -186,13 +208,14 @@ impl HistoryArgs {
 pub(crate) struct RmArgs {
     #[command(flatten)]
     pub(crate) names: NamesArgs,
-    /// Remove only this version.
+    /// Remove only this version. It must not be pinned, the newest or the best-replicated version.
     #[arg(long, allow_negative_numbers = true, value_name = "V", value_parser = version)]
     pub(crate) version: Option<Version>,
-    /// Remove a name only if its newest version has this digest: all 64 digits of `show -o json`.
+    /// Remove a name only if its newest version has this digest: all 64 digits of `show -o json`. Otherwise exit with
+    /// 4.
     #[arg(long, value_name = "DIGEST", conflicts_with_all = ["version", "dry_run"])]
     pub(crate) if_digest: Option<Digest>,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
     /// Show what would be removed, and change nothing.
