@@ -1,5 +1,6 @@
 //! The documents and examples work as they are written.
 
+mod commands;
 mod demo;
 mod examples;
 mod operations;

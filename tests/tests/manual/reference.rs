@@ -1,12 +1,11 @@
-//! Checks the manual: `docs/cli.md` lists every command, flag, JSON key and exit code, and all links resolve.
+//! Checks the manual: `docs/cli.md` lists every JSON key and exit code, and all links resolve.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use cairn_client_protocol::api::Code;
-use cairn_tests::{Run, bins, released};
+use cairn_tests::released;
 
 const REFERENCE: &str = include_str!("../../../docs/cli.md");
 
@@ -49,47 +48,6 @@ fn documented(command: &[&str]) -> BTreeSet<&'static str> {
     let texts = entries().into_iter().filter(|(title, _)| spans(title).any(applies)).map(|(_, text)| text);
     let is_separator = |letter: char| !letter.is_alphanumeric() && !"_-†".contains(letter);
     texts.flat_map(spans).flat_map(|span| span.split(is_separator)).collect()
-}
-
-/// Returns the subcommands that a help text lists.
-fn subcommands(help: &str) -> Vec<&str> {
-    let groups = help.split("\n\n").filter(|section| section.starts_with("Commands"));
-    let list = groups.flat_map(|group| group.lines().skip(1));
-    // The continuation of a description is indented further.
-    list.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next()).collect()
-}
-
-/// Returns the long flags that a help text lists.
-fn flags(help: &str) -> Vec<&str> {
-    let declarations = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
-    declarations.filter_map(|line| line.split([' ', '[', '=']).find(|word| word.starts_with("--"))).collect()
-}
-
-/// Checks `command` and its subcommands against their help. Returns the number of flags that were checked.
-fn check_command(program: &Path, command: &[&str], missing: &mut Vec<String>) -> usize {
-    let help = Run::of(Command::new(program).args(&command[1..]).arg("--help")).expect(0).text();
-    let (children, flags, words) = (subcommands(&help), flags(&help), documented(command));
-    let name = command.join(" ");
-    let has_entry = entries().into_iter().flat_map(|(title, _)| spans(title)).any(|span| command_of(span) == command);
-    if children.is_empty() && !has_entry {
-        missing.push(name.clone());
-    }
-    missing.extend(flags.iter().filter(|flag| !words.contains(**flag)).map(|flag| format!("{name} {flag}")));
-    let mut checked = flags.len();
-    for child in children {
-        checked += check_command(program, &[command, &[child]].concat(), missing);
-    }
-    checked
-}
-
-#[test]
-fn reference_lists_every_command_and_flag() {
-    let mut missing = Vec::new();
-    for (name, program) in [("cairn", bins::cairn()), ("cairnd", bins::cairnd())] {
-        let checked = check_command(&program, &[name], &mut missing);
-        assert!(checked >= 30, "found only {checked} flags in the help of {name}");
-    }
-    assert!(missing.is_empty(), "docs/cli.md lacks {missing:#?}");
 }
 
 #[test]
