@@ -55,6 +55,8 @@ impl Level {
     pub const REVIVAL: Self = Self(5);
     /// The level from which a segment can have a history in global storage.
     pub const HISTORIES: Self = Self(5);
+    /// The level from which the outages of a node add up.
+    pub const OUTAGES: Self = Self(5);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(5);
 

@@ -11,7 +11,7 @@
 //! - [`event`]: the changes that an entry made, for watchers; [`history`]: the most recent events;
 //! - [`footprint`]: the memory that the state takes; [`shares`]: each caller's part of the table of replies;
 //! - [`query`]: read-only queries; [`subset`]: a query that is kept up to date; [`rights`]: who may do what;
-//! - [`keepers`]: the queries about a commit log;
+//! - [`keepers`]: the queries about a commit log; [`outages`]: the time for which members have been down;
 //! - [`snapshot`]: encoding of a state as a stream of records; [`backup`]: a state as a file, from which a new
 //!   cluster can be restored;
 //! - [`salvage`]: rebuilding a backup from the manifests in global storage;
@@ -25,6 +25,7 @@ pub mod footprint;
 pub mod history;
 pub mod invariant;
 pub mod keepers;
+pub mod outages;
 pub mod query;
 pub mod reply;
 pub mod rights;

@@ -123,7 +123,8 @@ pub fn deferred(state: &State, after: Duration) -> impl Iterator<Item = (&Segmen
 fn sites(state: &State, after: Duration) -> Vec<repair::Site> {
     let site = |candidate: Candidate| {
         let tier = state.tiers.get(&candidate.node).and_then(|reach| reach.readable());
-        repair::Site { gone: state.is_gone(candidate.node, after), tier, candidate }
+        let is_unsteady = state.downtime(candidate.node) >= after;
+        repair::Site { gone: state.is_gone(candidate.node, after), is_unsteady, tier, candidate }
     };
     candidates(state).into_iter().map(site).collect()
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::archive::{Archive, Object};
 use crate::attributes::Attributes;
@@ -79,11 +78,6 @@ impl State {
     /// Returns whether copies on a node count as safe: it is a member, up and not draining.
     pub fn stays(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|m| m.up && !m.draining)
-    }
-
-    /// Returns whether a node has been down for at least `after`, in log time.
-    pub fn is_gone(&self, node: NodeId, after: Duration) -> bool {
-        self.down.get(&node).is_some_and(|since| since.after(after) <= self.time)
     }
 
     /// Returns the number of missing durable copies, which is 0 for a fully replicated version.

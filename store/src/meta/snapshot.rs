@@ -17,6 +17,7 @@ use crate::commit_log::CommitLog;
 use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
+use crate::meta::outages::Outages;
 use crate::meta::state::{Access, Answer, Origin, State};
 use crate::name::Name;
 use crate::node::Member;
@@ -98,6 +99,8 @@ enum Item {
     Log(SegmentId, Arc<CommitLog>),
     /// Since level 5.
     Cursor(SegmentId, Cursor),
+    /// Since level 5.
+    Outages(NodeId, Outages),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -126,9 +129,10 @@ impl State {
         let Self { cluster, time, revision, next_node, floor, level, .. } = *self;
         let Self { members, down, removed, origin, segments, leases, archives, tiers, epochs, gone, answers, .. } =
             self.clone();
-        let Self { attributes, labels, steering, measured, uploads, applications, logs, cursors, .. } = self.clone();
+        let Self { attributes, labels, steering, measured, uploads, applications, logs, cursors, outages, .. } =
+            self.clone();
         let head = Item::Head { cluster, time, revision, next_node };
-        let nodes = members.len() + down.len() + removed.len() + tiers.len() + measured.len();
+        let nodes = members.len() + down.len() + outages.len() + removed.len() + tiers.len() + measured.len();
         let names = segments.len() + epochs.len() + gone.len() + applications.len() + logs.len() + cursors.len();
         let beside = leases.len() + archives.len() + attributes.len() + labels.len() + steering.len() + uploads.len();
         let floor = (floor != Epoch::default()).then_some(floor);
@@ -164,6 +168,7 @@ impl State {
             .chain(inherited.map(Item::Inherited))
             .chain(logs.into_iter().map(|(id, log)| Item::Log(id, log)))
             .chain(cursors.into_iter().map(|(id, cursor)| Item::Cursor(id, cursor)))
+            .chain(outages.into_iter().map(|(id, outages)| Item::Outages(id, outages)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -245,6 +250,7 @@ impl Loader {
             }
             Item::Member(member) => drop(self.state.members.insert(member.id, Arc::new(member))),
             Item::Down(id, since) => drop(self.state.down.insert(id, since)),
+            Item::Outages(id, outages) => drop(self.state.outages.insert(id, outages)),
             Item::Removed(id, incarnation) => drop(self.state.removed.insert(id, incarnation)),
             Item::Measured(id, bytes) => drop(self.state.measured.insert(id, bytes)),
             Item::Upload(id, upload) => drop(self.state.uploads.insert(id, upload)),
@@ -288,6 +294,7 @@ impl Loader {
         let State { members, down, removed, origin, segments, leases, archives, tiers, names, epochs, gone, .. } =
             &self.state;
         match item {
+            Item::Outages(id, _) => self.state.outages.contains_key(id),
             Item::Cursor(id, _) => self.state.cursors.contains_key(id),
             Item::Log(id, _) => self.state.logs.contains_key(id),
             Item::Inherited(_) => self.state.inherited_mib > 0,

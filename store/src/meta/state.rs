@@ -17,6 +17,7 @@ use crate::id::{ClusterId, Incarnation, NodeId, RequestId, SegmentId};
 use crate::lease::Lease;
 use crate::level::Level;
 use crate::meta::command::{Reply, Source};
+use crate::meta::outages::Outages;
 use crate::name::Name;
 use crate::node::Member;
 use crate::segment::{Epoch, KEEP_MAX, PINS_MAX, Segment, Version};
@@ -74,6 +75,8 @@ pub struct State {
     pub members: OrdMap<NodeId, Arc<Member>>,
     /// For each member that is down, the log time at which it was marked down.
     pub down: OrdMap<NodeId, LogTime>,
+    /// The earlier outages of each member that has had one.
+    pub outages: OrdMap<NodeId, Outages>,
     /// The origin of a restored cluster (R12). `None` if the cluster was not restored.
     pub origin: Option<Arc<Origin>>,
     /// Removed members. These incarnations can never rejoin (R14).

@@ -33,6 +33,8 @@ pub struct Site {
     pub candidate: Candidate,
     /// Whether the member has been down for too long for its copies to count.
     pub gone: bool,
+    /// Whether its next outage would make it `gone` immediately.
+    pub is_unsteady: bool,
     /// The global storage that the member can reach.
     pub tier: Option<TierId>,
 }
@@ -377,7 +379,7 @@ impl<'a> Planner<'a> {
         Some(Step::Retire { of, copy: released.id, node: released.node, stay })
     }
 
-    /// Chooses a surplus copy: on the fullest node of the zone with the most copies, and never the owner's.
+    /// Chooses a surplus copy in the zone with the most copies: on an unsteady node, or else on the fullest. The owner's stays.
     fn surplus<'c>(&self, of: Case, segment: &Segment, staying: &[&'c Copy]) -> Option<&'c Copy> {
         if staying.len() <= of.wanted {
             return None;
@@ -390,7 +392,8 @@ impl<'a> Planner<'a> {
         let rank = |copy: &&&Copy| {
             let site = candidate(copy.node);
             let crowd = site.and_then(|site| zones.get(site.zone.as_str()).copied());
-            (crowd, site.map(|site| u128::from(site.bytes) * 1000 / u128::from(site.capacity.max(1))), copy.id)
+            let fill = site.map(|site| u128::from(site.bytes) * 1000 / u128::from(site.capacity.max(1)));
+            (crowd, self.sites.get(&copy.node).map(|site| site.is_unsteady), fill, copy.id)
         };
         staying.iter().filter(|copy| segment.owner != Some(copy.node)).max_by_key(rank).copied()
     }

@@ -352,7 +352,7 @@ impl Case<'_> {
 
     fn not_saved(&self, app: &App) -> Option<String> {
         let subject = format!("the state of {} on {}", self.name, app.node.as_ref()?);
-        if app.state == AppState::Unknown && self.judge.state.is_gone(self.owner()?, OWNER_DOWN_MAX) {
+        if app.state == AppState::Unknown && self.judge.state.down_for(self.owner()?) >= Some(OWNER_DOWN_MAX) {
             return Some(format!("{subject} has not been saved since that node went down"));
         }
         let status = self.owning_agent().filter(|agent| agent.status.is_overdue(agent.clock))?.status;

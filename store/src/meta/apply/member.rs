@@ -78,7 +78,7 @@ impl State {
     pub(super) fn mark(&mut self, node: NodeId, up: bool) -> Reply {
         self.change_member(node, |member| member.up = up)?;
         if up {
-            self.down.remove(&node);
+            self.end_outage(node);
         } else if !self.down.contains_key(&node) {
             self.down.insert(node, self.time);
         }
@@ -138,6 +138,7 @@ impl State {
         }
         self.members.remove(&node);
         self.down.remove(&node);
+        self.outages.remove(&node);
         self.tiers.remove(&node);
         self.measured.remove(&node);
         self.removed.insert(node, incarnation);
