@@ -12,9 +12,9 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$work/target} CARGO_INCREMENTAL=0
 
 step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
 
-# `readme_block LANGUAGE` prints the code in that language from the README's section on Rust.
-readme_block() {
-    sed -n '/^## Use it from Rust/,/^## /p' clone/README.md | sed -n "/^\`\`\`$1/,/^\`\`\`\$/{/^\`\`\`/!p}"
+# `manual_block LANGUAGE` prints the code in that language from docs/rust.md.
+manual_block() {
+    sed -n "/^\`\`\`$1/,/^\`\`\`\$/{/^\`\`\`/!p}" clone/docs/rust.md
 }
 
 for locked in --locked ""; do
@@ -34,11 +34,11 @@ git -C clone checkout --quiet "$commit"
 (cd clone && cargo package --quiet --locked)
 ls "$CARGO_TARGET_DIR"/package/cairn-{store,client,node}-*.crate
 
-step "the README's program, with cairn-client as a git dependency"
+step "the manual's program, with cairn-client as a git dependency"
 cargo new --quiet --vcs none program
 sed -i '/^\[dependencies\]/d' program/Cargo.toml
-readme_block toml | sed "s|\"URL\"|\"$url\", rev = \"$commit\"|" >> program/Cargo.toml
-readme_block rust > program/src/main.rs
+manual_block toml | sed "s|\"URL\"|\"$url\", rev = \"$commit\"|" >> program/Cargo.toml
+manual_block rust > program/src/main.rs
 cd program
 cargo build --quiet
 ../installed/bin/cairnd dev --dir ../cluster --base-port 0 > ../log &

@@ -53,7 +53,7 @@ pub const BUILD: &str = env!("CAIRN_BUILD");
 #[doc(hidden)]
 pub const COMMIT: &str = env!("CAIRN_BUILD_COMMIT");
 
-/// Compiles the README's example as a doctest.
+/// Compiles the manual's example as a doctest.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-pub struct Readme;
+#[doc = include_str!("../../docs/rust.md")]
+pub struct Manual;

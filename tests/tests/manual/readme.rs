@@ -1,12 +1,12 @@
-//! Runs the README's walkthrough verbatim.
+//! Runs the walkthrough of `docs/shell.md` verbatim.
 
 use cairn_tests::bins::{self, CRASH_POINTS, PROFILE};
 use cairn_tests::walk;
 
 #[test]
-fn readme_walkthrough_runs_as_written() {
-    let readme = include_str!("../../../README.md");
-    let section = readme.split("\n## ").find(|section| section.starts_with("Save and load")).expect("the section");
+fn shell_walkthrough_runs_as_written() {
+    let page = include_str!("../../../docs/shell.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("Save and load")).expect("the section");
     // Use the same profile and features as the other tests, to avoid building the programs twice.
     let flags = format!("--workspace --bin cairn --bin cairnd --profile {PROFILE} --features {CRASH_POINTS}");
     let cargo = format!("cargo() {{ command cargo \"$@\" {flags}; }}");
