@@ -46,7 +46,14 @@ pub struct Executed {
 impl Client {
     /// Returns a segment's rules and the labels of its versions. A node of release 0.1.0 knows neither.
     pub async fn steering(&self, name: &Name) -> Result<Steered, Error> {
-        self.send(&ShowSteering { name: name.clone(), wait: self.wait() }).await
+        let request = |labels_up_to| ShowSteering { name: name.clone(), labels_up_to, wait: self.wait() };
+        let mut steered = self.send(&request(None)).await?;
+        while let Some(next) = steered.more_labels {
+            let page = self.send(&request(Some(next))).await?;
+            steered.labels.extend(page.labels);
+            steered.more_labels = page.more_labels.filter(|older| *older < next);
+        }
+        Ok(steered)
     }
 
     /// Replaces one of a segment's rules, and returns all of them.

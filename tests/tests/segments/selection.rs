@@ -38,6 +38,22 @@ fn label_selects_the_newest_version_that_has_it() {
 }
 
 #[test]
+fn label_is_found_behind_more_labels_than_one_reply_holds() {
+    let cluster = CLUSTER.get();
+    // 15 KiB for each version.
+    let bulk = Vec::from_iter((0..31).map(|key| format!("--label {key:0>255}={key:0>255}"))).join(" ");
+    for step in 1..=70 {
+        save(&cluster, &format!("wordy --keep 70 --label step={step} {bulk}"), &step.to_string());
+    }
+    assert_eq!(load(&cluster, "wordy --label step=1"), "1");
+    let shown = cluster.show("n2", "wordy");
+    assert_eq!(
+        shown["versions"].as_array().unwrap().iter().filter(|it| it["labels"]["step"].is_string()).count(),
+        70
+    );
+}
+
+#[test]
 fn set_of_names_is_loaded_and_rolled_back_at_one_label() {
     let cluster = CLUSTER.get();
     for (rank, step) in [(0, 1), (1, 1), (0, 2)] {

@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 pub struct ShowSteering {
     /// The segment's name.
     pub name: Name,
+    /// The newest version whose labels are requested. `None` is the head.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labels_up_to: Option<Version>,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
 }
@@ -29,6 +32,9 @@ pub struct Steered {
     pub rules: Rules,
     /// The labels of each version that has some.
     pub labels: BTreeMap<Version, Labels>,
+    /// The newest version whose labels did not fit into this reply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_labels: Option<Version>,
     /// The versions that only agents have pinned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub agent_pins: BTreeSet<Version>,

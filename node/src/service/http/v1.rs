@@ -146,7 +146,7 @@ async fn segment(State(shared): State<HttpState>, Path(name): Path<String>) -> R
     let (service, name) = (shared.service(), name.parse::<Name>().map_err(invalid)?);
     let detail = service.show_segment(ShowSegment { name: name.clone(), wait: WAIT, may_lag: true }).await?;
     let _alone = shared.browsing.lock().await;
-    let steered = service.show_steering(ShowSteering { name, wait: WAIT }).await?;
+    let steered = service.steering_within(ShowSteering { name, labels_up_to: None, wait: WAIT }, usize::MAX).await?;
     reply_concealing(&shared, &views::Detail::new(&detail, &service.list_nodes(WAIT).await?).steered(&steered))
 }
 

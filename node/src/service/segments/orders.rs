@@ -27,27 +27,36 @@ const FIND_AGENT_MAX: Duration = Duration::from_secs(2);
 const FIND_AGENT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 impl Service {
-    /// Returns a segment's rules and the labels of its versions.
+    /// Returns a segment's rules, and one page of the labels of its versions.
     ///
     /// # Errors
     /// There is no quorum, or no such name.
-    pub async fn show_steering(&self, ShowSteering { name, wait }: ShowSteering) -> Result<Steered, Error> {
+    pub async fn show_steering(&self, request: ShowSteering) -> Result<Steered, Error> {
+        self.steering_within(request, SHOWN_LABEL_BYTES_MAX).await
+    }
+
+    /// Returns the same, with at most `bytes_max` of labels.
+    pub(crate) async fn steering_within(&self, request: ShowSteering, bytes_max: usize) -> Result<Steered, Error> {
+        let ShowSteering { name, labels_up_to, wait } = request;
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
-        let newest_first = segment.versions.keys().rev();
-        let labels =
-            newest_first.filter_map(|version| Some((*version, state.labels_of(segment.id, *version)?.clone())));
+        let mut shown = Steered::default();
         let mut bytes = 0;
-        let labels = labels.take_while(|(_, labels)| {
+        for (version, _) in segment.versions.range(..=labels_up_to.unwrap_or(segment.head)).rev() {
+            let Some(labels) = state.labels_of(segment.id, *version) else { continue };
             bytes += labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-            bytes <= SHOWN_LABEL_BYTES_MAX
-        });
+            if bytes > bytes_max {
+                shown.more_labels = Some(*version);
+                break;
+            }
+            shown.labels.insert(*version, labels.clone());
+        }
         let application = state.applications.get(&segment.id);
         Ok(Steered {
             rules: rules_of(&state, segment.id),
-            labels: labels.collect(),
             agent_pins: application.map(|application| application.pins.clone()).unwrap_or_default(),
             fell_back: application.and_then(|application| application.fell_back),
+            ..shown
         })
     }
 
