@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
 use cairn_node_history::format::head::{Hold, Terms};
-use cairn_node_history::{History, Tip, Writer};
+use cairn_node_history::{Found, History, Tip, Writer};
 use cairn_store::id::{SegmentId, TierId};
 use cairn_store::level::Level;
 use cairn_store::meta::State;
@@ -38,6 +38,7 @@ use crate::storage::Storage;
 use crate::support::turns::Turns;
 pub(crate) use download::{Wanted, download};
 pub use errors::explain;
+pub(crate) use errors::no_history;
 pub use setup::{HistoryRole, HistorySetup};
 pub(crate) use uploader::Uploader;
 
@@ -138,9 +139,28 @@ impl Histories {
         if !is_gone || hold == Hold::Removed && !purges {
             return Ok(());
         }
-        let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
-        let writer = self.briefly(Writer::take(&history, Some(found), terms)).await.map_err(failed)?;
+        let writer = self.take_as_removed(name, found).await?;
         if purges { writer.purge().await.map_err(failed) } else { Ok(()) }
+    }
+
+    /// Deletes the versions of a name that its last writer has removed. It can be repeated.
+    pub(crate) async fn purge(&self, name: &Name) -> Result<(), Error> {
+        let _turn = self.turns.wait(name).await;
+        let (tip, state) = self.read_tip(name).await?;
+        let found = tip.found.ok_or_else(|| no_history(name))?;
+        let Terms { cluster, hold, .. } = found.head.terms;
+        // The store may have been unreachable when this cluster removed the name.
+        if state.by_name(name).is_some() || hold != Hold::Removed && cluster != self.cluster.id() {
+            return Err(errors::not_removed(name));
+        }
+        self.take_as_removed(name, found).await?.purge().await.map_err(|error| explain(name, error))
+    }
+
+    async fn take_as_removed(&self, name: &Name, found: Found) -> Result<Writer, Error> {
+        let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
+        self.briefly(Writer::take(&self.history(name), Some(found), terms))
+            .await
+            .map_err(|error| explain(name, error))
     }
 
     /// Returns a segment's uploader, and starts it if necessary.

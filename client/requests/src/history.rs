@@ -1,10 +1,10 @@
-//! Takes, reads and releases a name's history in global storage.
+//! Takes, reads, releases and purges a name's history in global storage.
 
 use std::time::Duration;
 
 use cairn_client_protocol::api::call::Call;
 use cairn_client_protocol::api::history::{
-    ReadHistory, ReleaseHistory, TakeHistory, TakeOptions, Taken, Taking, Which,
+    PurgeHistory, ReadHistory, ReleaseHistory, TakeHistory, TakeOptions, Taken, Taking, Which,
 };
 use cairn_client_protocol::api::{Code, Error, Progress};
 use cairn_store::name::Name;
@@ -73,6 +73,15 @@ impl Client {
         let request =
             ReleaseHistory { keeps_head, request: self.new_request(), name: name.clone(), wait: self.timeout() };
         self.until_done(&request, observer.as_ref()).await
+    }
+
+    /// Sends [`PurgeHistory`], and waits for the deletion. Returns whether the name has had a history.
+    pub async fn purge_history(&self, name: &Name) -> Result<bool, Error> {
+        let request = PurgeHistory { request: self.new_request(), name: name.clone(), wait: self.timeout() };
+        match self.until_done(&request, None).await {
+            Err(error) if error.code == Code::NotFound => Ok(false),
+            purged => purged.map(|()| true),
+        }
     }
 
     /// Polls work that the node bounds by itself. A slow store may show no progress for longer than the time-out.

@@ -44,3 +44,15 @@ pub(super) fn superseded(name: &Name) -> Error {
     Error::new(Code::Conflict, format!("another machine or cluster has taken the history of {name}"))
         .hint("check the local state for changes that were not uploaded")
 }
+
+pub(crate) fn no_history(name: &Name) -> Error {
+    Error::new(Code::NotFound, format!("{name} has no history in global storage"))
+}
+
+pub(super) fn not_removed(name: &Name) -> Error {
+    Error::new(
+        Code::Conflict,
+        format!("the history of {name} is still in use, here or by another machine or cluster"),
+    )
+    .hint(format!("if its writer is gone, first take it with `cairn global adopt {name} --force`"))
+}

@@ -5,7 +5,9 @@ mod take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client_protocol::api::history::{HistoryStatus, ReadHistory, ReleaseHistory, TakeHistory, Taking};
+use cairn_client_protocol::api::history::{
+    HistoryStatus, PurgeHistory, ReadHistory, ReleaseHistory, TakeHistory, Taking,
+};
 use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_node_history::Admission;
@@ -19,7 +21,7 @@ use futures::future::BoxFuture;
 use super::Service;
 use super::errors::{answer, no_such_name};
 use crate::env::Env;
-use crate::history::{Histories, HistoryRole, Wanted, download};
+use crate::history::{Histories, HistoryRole, Wanted, download, no_history};
 use crate::support::jobs::Meter;
 use take::Take;
 
@@ -82,6 +84,22 @@ impl Service {
             Progress::Running { .. } => Ok(upload.progress()),
             done => Ok(done),
         }
+    }
+
+    pub(super) async fn purge_history(&self, request: PurgeHistory) -> Result<Progress<()>, Error> {
+        let PurgeHistory { request: id, name, wait } = request;
+        if !self.core.limits.layout.has_histories() {
+            return Err(no_history(&name));
+        }
+        let histories = self.histories(|role| role != HistoryRole::Reader)?;
+        let asked = format!("purge {name}");
+        let Self { core, caller } = self.clone();
+        let begin = |_| async move {
+            let purged = retry(&core.env, wait, &|| histories.purge(&name).boxed()).await;
+            caller.audit("purge history", name.as_str(), Some(id), purged.as_ref().err());
+            purged
+        };
+        self.core.requests.history_transfers.run(&self.core.env, id, asked, begin).await
     }
 
     pub(super) async fn show_history(&self, name: &Name) -> Result<HistoryStatus, Error> {

@@ -138,6 +138,17 @@ pub struct ReleaseHistory {
     pub wait: Duration,
 }
 
+/// Deletes the versions in the history of a removed name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeHistory {
+    /// The id under which the work is polled.
+    pub request: RequestId,
+    /// The name.
+    pub name: Name,
+    /// Time for which the node retries.
+    pub wait: Duration,
+}
+
 /// The histories in a store, as `cairnd` lists them for `cairn`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredNames {

@@ -56,3 +56,21 @@ fn unrelated_state_of_the_same_name_raises_an_alarm_until_the_history_is_adopted
     save_in_cluster().expect(0);
     assert_eq!(load(&bucket, ""), "unrelated");
 }
+
+#[test]
+fn purge_deletes_only_a_history_that_the_cluster_has_taken() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    let cluster = cluster_on(&bucket, "history");
+    let purge = |name| cluster.cairn("n1", ["rm", name, "--purge", "--yes"]);
+    purge("typo").expect(3);
+    purge("app").expect(4);
+    assert_eq!(load(&bucket, ""), "one");
+
+    cluster.cairn("n2", ["global", "adopt", "app"]).expect(0);
+    cluster.cairn("n1", ["rm", "app", "--purge"]).expect(2);
+    purge("app").expect(0);
+    assert!(!files::names(&bucket.folder("store/names/app")).iter().any(|name| name.starts_with('0')));
+    cluster.cairn("n1", ["show", "app"]).expect(3);
+    purge("app").expect(0);
+}

@@ -215,6 +215,11 @@ pub(crate) struct RmArgs {
     /// 4.
     #[arg(long, value_name = "DIGEST", conflicts_with_all = ["version", "dry_run"])]
     pub(crate) if_digest: Option<Digest>,
+    /// Also delete the name's history in global storage, even if the name was removed earlier.
+    ///
+    /// Needs the right `operate`. Exits 4 if the history belongs to another machine or cluster.
+    #[arg(long, conflicts_with_all = ["version", "if_digest", "dry_run"])]
+    pub(crate) purge: bool,
     /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,

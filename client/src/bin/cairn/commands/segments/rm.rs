@@ -20,11 +20,14 @@ use crate::commands::segments::names::for_each;
 const NAMED_MAX: usize = 10;
 
 pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Result<u8, Report> {
-    let RmArgs { names, version, if_digest, yes, dry_run } = args;
+    let RmArgs { names, version, if_digest, purge, yes, dry_run } = args;
     let (is_set, names) = (names.is_set(), names.resolve(client).await?);
-    if is_set && !yes && !dry_run {
-        let what =
-            version.map_or_else(|| "all versions, even pinned ones,".into(), |version| format!("version {version}"));
+    if (is_set || purge) && !yes && !dry_run {
+        let what = match version {
+            Some(version) => format!("version {version}"),
+            None if purge => "all versions, even pinned ones and those in global storage,".into(),
+            None => "all versions, even pinned ones,".into(),
+        };
         let named: Vec<_> = names.iter().take(NAMED_MAX).map(Name::as_str).collect();
         let (count, more) =
             (views::counted(names.len() as u64, "name", "names"), if names.len() > NAMED_MAX { ", …" } else { "" });
@@ -33,6 +36,9 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
             format!("nothing of {count} was removed"),
         )
         .await?;
+    }
+    if purge {
+        return for_each(names, output, async |name| remove_with_history(client, &name, output).await).await;
     }
     for_each(names, output, async |name| {
         remove(client, name, version, if_digest, yes || is_set, dry_run, output).await
@@ -72,6 +78,18 @@ async fn remove(
         output.note(warning);
     }
     output.print(&views::Removed { name: &name, version, removed: !dry_run })
+}
+
+/// Removes a name and its history. One of them may be gone already.
+async fn remove_with_history(client: &Client, name: &Name, output: &Output) -> Result<(), Report> {
+    let removed = match client.remove(client.new_request(), name, None).await {
+        Err(error) if error.code != Code::NotFound => return Err(error.into()),
+        removed => removed,
+    };
+    if !client.purge_history(name).await? {
+        removed?;
+    }
+    output.print(&views::Removed { name, version: None, removed: true })
 }
 
 async fn look_for_warning(client: &Client, name: &Name, version: Option<Version>) -> Result<Option<String>, Report> {
