@@ -71,6 +71,16 @@ case_postgres_loses_its_cluster() {
     quietly kubectl delete storageclass plain
     class plain 'restore: auto'
     await_claim_event plain NotBackedUp 'would start empty'
+
+    class brief 'keepDeleted: 1s, every: 1s'
+    claim brief brief
+    app brief brief
+    await_bound brief
+    await_upload brief
+    name=$(name_of brief)
+    stop_app brief
+    quietly k delete pvc brief
+    await "the history is deleted" matches 'has no version' history_or_error "$name"
 }
 
 # `sync` needs a second host.

@@ -41,11 +41,11 @@ END
     await_chart
 }
 
+stored_history() { kubectl exec --namespace $SYSTEM daemonset/cairn -c cairnd -- cairn -o json history "$1" --from "$BUCKET_URL"; }
+history_or_error() { stored_history "$1" 2>&1 || true; }
+
 # Prints the newest version of a name in the bucket.
-uploaded() {
-    kubectl exec --namespace $SYSTEM daemonset/cairn -c cairnd -- cairn -o json history "$1" --from "$BUCKET_URL" |
-        jq '[.versions[].version] | max'
-}
+uploaded() { stored_history "$1" | jq '[.versions[].version] | max'; }
 
 # Waits until the bucket has all earlier writes to a busy volume.
 await_upload() {

@@ -67,6 +67,8 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
             // The object stays as a reminder, until the operator deletes it.
             Ok(false) if !metadata.is_terminating() => return Ok(()),
             Err(error) if error.code != Code::NotFound => return Err(error.into()),
+            Ok(false) => {}
+            _ if !end_history(context, volume, &name).await? => return Ok(()),
             _ => {}
         }
     }
@@ -74,6 +76,27 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
         context.api.delete::<Volume>(&metadata.reference(), Deletion::Graceful).await?;
     }
     Ok(())
+}
+
+/// Deletes the history too, if `keepDeleted` limits the life of the data. Returns `false` if that is left to the leader.
+async fn end_history(context: &Context<'_>, volume: &Volume, name: &Name) -> Result<bool, Report> {
+    if volume.parameters().is_none_or(|parameters| parameters.keep_deleted.is_none()) {
+        return Ok(true);
+    }
+    if !context.leads().await? {
+        return Ok(false);
+    }
+    match context.cairn.purge_history(name).await {
+        Ok(_) => {}
+        // Another cluster continues the history, or the operator does not wait for the bucket.
+        Err(error) if error.code == Code::Conflict || volume.metadata.is_terminating() => {
+            tracing::warn!(%name, %error, "a deleted volume keeps its history");
+        }
+        Err(error) => {
+            return Err(error.hint("see `cairn global status`; to leave the history, delete this volume").into());
+        }
+    }
+    Ok(true)
 }
 
 async fn has_heir(context: &Context<'_>, volume: &Volume) -> Result<bool, Error> {
