@@ -6,15 +6,13 @@ use std::path::{Path, PathBuf};
 
 use cairn_client_files::folder_of;
 use cairn_client_files::sqlite::sidecars;
+pub(super) use cairn_client_files::tree::ENTRIES_MAX;
 use cairn_client_files::tree::extent::SPACE_BYTES;
 use cairn_client_files::tree::walk::{followed, walk_names};
 use cairn_client_files::tree::{Found, Selection, Unread, shown, size_above, walk_selected};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_protocol::limits::check_size;
 use cairn_store::segment::{Kind, SIZE_MAX};
-
-/// Maximum number of entries in a state.
-pub(super) const ENTRIES_MAX: usize = 1_000_000;
 
 /// A state on the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@
 //! - `attributes`: reads and restores the mode, owner and extended attributes of one file. It uses `accounts` (users
 //!   and groups), `owner` (those that the caller chooses), `extended` and `acl`.
 //! - `appendix`: the extended attributes in a stream. `document`: the attributes of a version that is a single file.
-//! - `extent`: the data extents of a sparse file. `size`: finds a tree that is too large.
+//! - `extent`: the data extents of a sparse file. `size`: measures a tree.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree. `sync`: makes it durable.
 //! - `fingerprint`: detects whether a loaded directory was modified.
 //! - [`image`]: the other form of a directory, in which no file moves.
@@ -63,12 +63,14 @@ pub use pack::pack;
 pub use pack::{Snapshot, pack_with};
 pub use remove::remove;
 pub use selection::{Pattern, Selection};
-pub use size::size_above;
+pub use size::{Usage, size_above};
 pub use stream::TarStream;
 pub use unpack::{unpack, unpack_as};
 pub use walk::{Found, Unread, open_root, walk_selected};
 pub use warnings::Warnings;
 
+/// Maximum number of entries in a directory whose changes are detected, such as an agent's state.
+pub const ENTRIES_MAX: usize = 1_000_000;
 /// Maximum nesting depth of directories. Each level needs an open descriptor.
 const DEPTH_MAX: usize = 256;
 /// Maximum length of a path or link target in a stream, in bytes.

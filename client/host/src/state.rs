@@ -18,6 +18,7 @@ use cairn_client_files::sibling;
 use cairn_client_files::source::SourceFile;
 use cairn_client_files::sqlite::{self, is_database};
 use cairn_client_files::synced::MARK_SUFFIX;
+use cairn_client_files::tree::ENTRIES_MAX;
 use cairn_client_files::tree::sync::sync_tree;
 use cairn_client_files::tree::{self, Selection, pack_with, walk_selected};
 use cairn_client_mount as mount;
@@ -29,8 +30,6 @@ use cairn_store::disk::{open_regular, read_text};
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
-/// Maximum number of directory entries that are scanned. A larger state always counts as changed.
-const ENTRIES_MAX: usize = 1_000_000;
 /// Allowance for the file system's coarse clock. A file written more recently can be written again without its
 /// timestamps changing.
 const TICK: Duration = Duration::from_millis(50);

@@ -1,12 +1,11 @@
 //! Judges whether a volume fits its claim and its hosts, without IO.
 
-use cairn_client_mount::Usage;
+use cairn_client_files::tree::{self, Usage};
 use indicatif::HumanBytes;
 
 use crate::events::Event;
 
-/// Number of entries that a cut can have.
-pub(crate) const ENTRIES_MAX: u64 = 1_000_000;
+pub(crate) const ENTRIES_MAX: u64 = tree::ENTRIES_MAX as u64;
 const ENTRIES_WARNING: u64 = ENTRIES_MAX / 10 * 9;
 /// Part of its size from which a volume counts as full. An enforced size is never quite reached.
 const FULL_PERCENT: u64 = 90;

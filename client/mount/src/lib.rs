@@ -22,7 +22,7 @@
 //! | `locks` | keeps processes that bypass the mount from the files in use |
 //! | `overlay` | keeps overlayfs from splitting a file during a mount |
 //! | `deletions` | lets a change on a full disk wait for the space of deleted files |
-//! | `quota`, `usage` | keep the files within a size |
+//! | `quota` | keeps the files within a size |
 //! | `reads`, `listings` | read files and directories |
 //! | `caller` | gives a serving thread the identity of the calling process |
 //! | `flusher` | the helper process that writes the command's mapped pages through the mount |
@@ -52,7 +52,6 @@ mod reads;
 mod replies;
 mod requests;
 mod service;
-mod usage;
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -81,7 +80,6 @@ use self::quota::Quota;
 pub use self::quota::SizeLimit;
 use self::requests::{OnWriteError, Requests};
 pub use self::service::run as serve;
-pub use self::usage::Usage;
 
 /// Number of serving threads. Two remain for other requests while the disk is slow to sync. `fuser` allocates a
 /// buffer of 16 MiB for each.

@@ -10,6 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use cairn_client_files::tree::Usage;
+use cairn_client_files::tree::extent::SPACE_BYTES;
 use cairn_store::proc::descriptor_path;
 use rustix::fs::{SeekFrom, StatVfs, seek};
 use rustix::io::Errno;
@@ -17,7 +19,6 @@ use tokio::sync::watch;
 
 use super::caller::Caller;
 use super::lock;
-use super::usage::{SECTOR_BYTES, Usage};
 
 const PAGE_BYTES: u64 = 4096;
 /// A measurement serves `statfs` for this multiple of its own duration, and at least for [`FRESH_MIN`].
@@ -27,7 +28,7 @@ const FRESH_MIN: Duration = Duration::from_secs(1);
 /// The largest size of a state, in bytes. It can change during a mount.
 pub type SizeLimit = watch::Receiver<u64>;
 
-/// The limit of one mount. Its methods take the number of changes so far, and skip a measurement if that is the same.
+/// The limit of one mount. Its methods take the mount's counter of changes, so that unchanged files are not measured again.
 pub(super) struct Quota {
     root: Arc<File>,
     limit: SizeLimit,
@@ -107,7 +108,7 @@ impl Estimate {
 /// Returns an upper bound on the bytes that a write to `range` allocates.
 fn growth(file: &File, range: Range<u64>) -> Result<u64> {
     let about = file.metadata()?;
-    let allocated = about.blocks() * SECTOR_BYTES;
+    let allocated = about.blocks() * SPACE_BYTES;
     let start = range.start - range.start % PAGE_BYTES;
     // Preallocated space would pass for a hole.
     let first_new = match allocated >= about.len() {

@@ -11,13 +11,12 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Stat, XattrFlags, fsetxattr, lgetxattr};
 
+use super::ENTRIES_MAX;
 use super::extended::read_values;
 use super::walk::{Found, walk};
 
 /// Name of the extended attribute.
 const ATTRIBUTE: &str = "user.cairn.loaded";
-/// Maximum number of entries in a directory that can be fingerprinted.
-const ENTRIES_MAX: usize = 1_000_000;
 
 /// Hash of the paths, modes, owners, extended attributes, sizes and modification times of all entries in a directory.
 /// Like a saved version, it ignores sockets.

@@ -1,5 +1,6 @@
-//! Finds a directory that is too large to save, before any of it is packed.
+//! Measures a directory without reading its files.
 
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -8,6 +9,29 @@ use rustix::fs::{FileType, statvfs};
 use super::extent::SPACE_BYTES;
 use super::selection::Selection;
 use super::walk::{followed, walk_selected};
+
+/// The totals of the entries below a directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Allocated bytes, as `du` counts them.
+    pub bytes: u64,
+    /// Number of entries.
+    pub entries: u64,
+}
+
+impl Usage {
+    /// Walks the directory, which may change meanwhile. Blocks.
+    pub fn of(root: &Path) -> io::Result<Self> {
+        let mut usage = Self::default();
+        walk_selected(root, &Selection::default(), &mut |found| {
+            let names = if found.kind() == FileType::Directory { 1 } else { count(found.stat.st_nlink).max(1) };
+            usage.bytes += count(found.stat.st_blocks) * SPACE_BYTES / names;
+            usage.entries += 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok(usage)
+    }
+}
 
 /// Returns the bytes of data in the selected files if they certainly exceed `limit`. Holes do not count.
 pub fn size_above(root: &Path, selection: &Selection, limit: u64) -> Option<u64> {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use cairn_client_mount::Usage;
+use cairn_client_files::tree::Usage;
 use cairn_client_protocol::api::Error;
 use cairn_client_requests::connection::Client;
 use cairn_store::name::Name;
