@@ -69,7 +69,7 @@ impl<'a> Context<'a> {
         Ok(self.cairn.nodes().await?.iter().any(|node| node.leader && node.id == own))
     }
 
-    /// Returns whether no driver of release 0.3.0 can run any more.
+    /// Returns whether the upgrade from release 0.3.0 is finished.
     pub(super) async fn is_upgraded(&self) -> Result<bool, Error> {
         Ok(self.cairn.send(&ShowLevel {}).await? >= Level::HISTORIES)
     }

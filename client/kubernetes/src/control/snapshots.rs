@@ -20,7 +20,7 @@ use crate::objects::{Content, ObjectRef, Volume};
 
 /// The snapshot controller sets this finalizer, and the driver removes it.
 const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
-/// Annotation with which that controller says that no VolumeSnapshot needs the content any more.
+/// That controller sets this annotation when it deletes the VolumeSnapshot of a content.
 const BEING_DELETED: &str = "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted";
 const NANOS_PER_MILLI: u64 = 1_000_000;
 

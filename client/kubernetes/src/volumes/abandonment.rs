@@ -1,4 +1,4 @@
-//! Ends the retries of a last save that nobody wants any more.
+//! Ends the retries of the last save of a deleted or discarded volume.
 //!
 //! A host keeps a volume's files and lease until they are saved, which a full disk can prevent for ever.
 
