@@ -4,7 +4,7 @@
 //! - `csi`, `grpc`: the kubelet's calls; `volumes`: the volumes on this host; `parameters`: those of a storage class;
 //! - `agent`: the agent and the guard of one volume;
 //! - `control`: creates and deletes volumes, and moves pods off failed hosts; `health`: checks this host;
-//! - `disposal`: decides what remains of a deleted claim; `room`: judges whether a volume fits;
+//! - `disposal`: decides what remains of a deleted claim; `room`: judges whether a volume fits; [`quantity`]: its size;
 //! - `rollout`: makes an upgrade wait for disruption budgets;
 //! - `api`, `objects`: the client of the API server; `events`: reports to users; `handle`: both together;
 //! - `names`: the names that Cairn and Kubernetes use for each other's objects; `message`: an error as text.
@@ -62,6 +62,7 @@ mod message;
 mod names;
 mod objects;
 mod parameters;
+pub mod quantity;
 mod rollout;
 mod room;
 mod volumes;

@@ -1,6 +1,5 @@
 //! The fields of Kubernetes objects that Cairn reads. Objects are changed by patches, so other fields are never lost.
 
-mod quantity;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -12,10 +11,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-pub(super) use self::quantity::Storage;
 pub(super) use self::snapshots::{Content, Snapshot};
 use super::names::{DRIVER, ELSEWHERE_PREFIX, TAINT, USED_ANNOTATION, segment_of};
 use super::parameters::{self, Parameters};
+use crate::quantity::Storage;
 
 /// A kind of object.
 pub(super) trait Resource: DeserializeOwned + Clone {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_client_kubernetes::quantity::Storage;
 use cairn_client_protocol::input::{address, duration, path, secret, size, text, time};
 use cairn_store::time::WallTime;
 
@@ -16,6 +17,8 @@ pub fn run(bytes: &[u8]) {
     if let Ok(size) = size::rate(&text) {
         assert_eq!(size::parse(&format!("{size} B")), Ok(size));
     }
+    let quantity = Storage { storage: text.clone() }.bytes();
+    assert!(quantity.is_none() || text.trim_start_matches(['+', '.']).starts_with(char::is_numeric));
     if let Ok(span) = duration::within(&text, Duration::ZERO..=Duration::from_secs(1 << 40)) {
         let is_same = duration::parse(&text.to_ascii_lowercase()) == Ok(span);
         assert!(is_same || duration::reading(&text).is_some(), "the case changes a duration that is not echoed");

@@ -9,13 +9,14 @@ const DECIMAL: [&str; 10] = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
 /// The capacity of a volume, or the request of a claim.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Storage {
-    pub(crate) storage: String,
+pub struct Storage {
+    /// The size, such as `10Gi`.
+    pub storage: String,
 }
 
 impl Storage {
     /// Returns `None` if the size is missing, malformed or too large.
-    pub(crate) fn bytes(&self) -> Option<u64> {
+    pub fn bytes(&self) -> Option<u64> {
         let suffix = self.storage.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.' || c == '+');
         let number: f64 = self.storage.strip_suffix(suffix)?.parse().ok()?;
         let power =
@@ -31,8 +32,6 @@ impl Storage {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     fn bytes(text: &str) -> Option<u64> {
@@ -45,12 +44,5 @@ mod tests {
         let sizes = [7, 16 << 20, 100 << 40, 2000, 1_500_000_000, 10_u64.pow(18), 12_000_000, 1_181_116_006];
         assert_eq!(texts.map(bytes), sizes.map(Some));
         assert_eq!(["", "Gi", "-1", "1GB", "16Ei", "1e999"].map(bytes), [None; 6]);
-    }
-
-    proptest! {
-        #[test]
-        fn text_without_a_leading_number_is_no_size(text in "[-+.0-9eEKMikmé]{0,12}") {
-            prop_assert!(bytes(&text).is_none() || text.trim_start_matches(['+', '.']).starts_with(char::is_numeric));
-        }
     }
 }
