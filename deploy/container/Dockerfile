@@ -1,4 +1,8 @@
-# Image with the Debian package, which must be in the build context. The script `build` beside this file makes both.
+# Image with the Debian package, which must be in the build context. In a directory with a release's files:
+#
+#   DOCKER_BUILDKIT=1 docker build --tag IMAGE .
+#
+# In a checkout, deploy/container/build makes both the package and the image.
 
 # The base needs a glibc at least as new as the package requires, and a shell for the chart and the manifests.
 ARG BASE=debian:bookworm-slim
