@@ -166,6 +166,13 @@ part_packages() {
     tests/package.sh "$programs"
 }
 
+part release "the release's files, and a failover from the archive, the package, the wheel and the image" \
+    "$packaged deploy/release deploy/container deploy/helm client/python/build-wheel client/python/pyproject tests/release.sh"
+part_release() {
+    build cairn cairnd
+    tests/release.sh "$programs"
+}
+
 part databases 'SQLite and PostgreSQL under the installed unit' "$capture $packaged tests/databases"
 part_databases() {
     build cairn cairnd
