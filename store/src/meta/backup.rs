@@ -145,7 +145,7 @@ impl Backup {
 
     /// Returns the state with at most this level, and without the records since level 4, which no restore uses.
     fn lowered_to(&self, level: Level) -> State {
-        let (uploads, measured, applications, inherited_mib, logs) = Default::default();
+        let (uploads, measured, applications, inherited_mib, logs, cursors, outages) = Default::default();
         State {
             level: self.state.level.min(level),
             uploads,
@@ -153,6 +153,8 @@ impl Backup {
             applications,
             inherited_mib,
             logs,
+            cursors,
+            outages,
             ..self.state.clone()
         }
     }

@@ -15,7 +15,7 @@ use crate::time::LogTime;
 const STEADY_AFTER: Duration = Duration::from_secs(3600);
 
 /// The outages from which a member has returned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outages {
     total_ms: u64,
     last_return: LogTime,

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::draft::logs;
 use super::{fixture, ids, script};
+use crate::archive::history::{Cursor, CursorState};
 use crate::archive::{Archive, Policy, Upload};
 use crate::id::SegmentId;
 use crate::level::Level;
@@ -85,13 +86,16 @@ fn backup_of_an_open_cluster_without_keys_of_clients_is_written_as_version_7() {
 }
 
 #[test]
-fn backup_omits_the_records_of_level_4() {
+fn backup_omits_the_records_since_level_4() {
     for state in [fixture::state(), fixture::with_keys()] {
         let released = Backup { taken: WallTime(1_700_000_000_000), state };
         let mut backup = released.clone();
         let (node, segment) =
             (*backup.state.members.keys().next().unwrap(), *backup.state.segments.keys().next().unwrap());
-        backup.state.level = Level::PATCHES;
+        backup.state.level = Level::NEWEST;
+        backup.state.outages.insert(node, Default::default());
+        let cursor = Cursor { tier: ids::tier(1), writer: 1, version: Version(1), state: CursorState::Writing };
+        backup.state.cursors.insert(segment, cursor);
         backup.state.measured.insert(node, 1);
         backup.state.uploads.insert(segment, Upload::Resting { until: LogTime(60_000) });
         assert!(bytes(&backup) == bytes(&released), "earlier releases cannot read the backup");
