@@ -33,7 +33,7 @@ pub struct Site {
     pub candidate: Candidate,
     /// Whether the member has been down for too long for its copies to count.
     pub gone: bool,
-    /// Whether its next outage would make it `gone` immediately.
+    /// Whether the member's recent outages have reached the limit for `gone`, even if the member is up now.
     pub is_unsteady: bool,
     /// The global storage that the member can reach.
     pub tier: Option<TierId>,
@@ -379,7 +379,7 @@ impl<'a> Planner<'a> {
         Some(Step::Retire { of, copy: released.id, node: released.node, stay })
     }
 
-    /// Chooses a surplus copy in the zone with the most copies: on an unsteady node, or else on the fullest. The owner's stays.
+    /// Chooses a surplus replica in the zone with the most copies: on an unsteady node, or else on the fullest.
     fn surplus<'c>(&self, of: Case, segment: &Segment, staying: &[&'c Copy]) -> Option<&'c Copy> {
         if staying.len() <= of.wanted {
             return None;
