@@ -18,6 +18,7 @@ use cairn_client_requests::watch::News;
 use cairn_client_views::{self as views, Document, Listing};
 use cairn_store::name::Name;
 use cairn_store::node::Profile;
+use cairn_store::segment::{KEEP_MAX, LABEL_BYTES_MAX, LABELS_MAX};
 use serde::Serialize;
 use serde_json::{Value, json};
 use url::form_urlencoded;
@@ -27,6 +28,8 @@ use super::shared::HttpState;
 
 /// Time that a request waits for a quorum.
 const WAIT: Duration = Duration::from_secs(2);
+/// Maximum size of the labels of all versions of a segment, about 16 MiB.
+const ALL_LABEL_BYTES: usize = KEEP_MAX as usize * LABELS_MAX * 2 * LABEL_BYTES_MAX;
 /// Number of segments and of events in a reply, by default and at most.
 const SEGMENTS_DEFAULT: usize = 100;
 const EVENTS_DEFAULT: usize = 20;
@@ -146,7 +149,8 @@ async fn segment(State(shared): State<HttpState>, Path(name): Path<String>) -> R
     let (service, name) = (shared.service(), name.parse::<Name>().map_err(invalid)?);
     let detail = service.show_segment(ShowSegment { name: name.clone(), wait: WAIT, may_lag: true }).await?;
     let _alone = shared.browsing.lock().await;
-    let steered = service.steering_within(ShowSteering { name, labels_up_to: None, wait: WAIT }, usize::MAX).await?;
+    let steered =
+        service.steering_within(ShowSteering { name, labels_up_to: None, wait: WAIT }, ALL_LABEL_BYTES).await?;
     reply_concealing(&shared, &views::Detail::new(&detail, &service.list_nodes(WAIT).await?).steered(&steered))
 }
 

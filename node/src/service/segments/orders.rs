@@ -35,7 +35,7 @@ impl Service {
         self.steering_within(request, SHOWN_LABEL_BYTES_MAX).await
     }
 
-    /// Returns the same, with at most `bytes_max` of labels.
+    /// Returns a segment's rules, and at most `bytes_max` of its labels.
     pub(crate) async fn steering_within(&self, request: ShowSteering, bytes_max: usize) -> Result<Steered, Error> {
         let ShowSteering { name, labels_up_to, wait } = request;
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;
