@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::{Code, Error};
 use cairn_node_history::format::head::{Hold, Terms};
 use cairn_node_history::{Found, History, Tip, Writer};
 use cairn_store::id::{SegmentId, TierId};
@@ -143,17 +143,23 @@ impl Histories {
         if purges { writer.purge().await.map_err(failed) } else { Ok(()) }
     }
 
-    /// Deletes the versions of a name that its last writer has removed. It can be repeated.
+    /// Deletes the versions of a name that this cluster has removed. It can be repeated.
     pub(crate) async fn purge(&self, name: &Name) -> Result<(), Error> {
         let _turn = self.turns.wait(name).await;
-        let (tip, state) = self.read_tip(name).await?;
-        let found = tip.found.ok_or_else(|| no_history(name))?;
-        let Terms { cluster, hold, .. } = found.head.terms;
-        // The store may have been unreachable when this cluster removed the name.
-        if state.by_name(name).is_some() || hold != Hold::Removed && cluster != self.cluster.id() {
-            return Err(errors::not_removed(name));
+        let (found, state) = self.own_head(name).await?;
+        if state.by_name(name).is_some() {
+            return Err(Error::new(Code::Conflict, format!("{name} was registered again, and keeps its history")));
         }
         self.take_as_removed(name, found).await?.purge().await.map_err(|error| explain(name, error))
+    }
+
+    /// Reads a head that this cluster has written last, and then the cluster's state.
+    ///
+    /// The head of an ancestor does not count, because that cluster may still run, as in a drill.
+    pub(crate) async fn own_head(&self, name: &Name) -> Result<(Found, State), Error> {
+        let (tip, state) = self.read_tip(name).await?;
+        let found = tip.found.ok_or_else(|| no_history(name))?;
+        if found.head.terms.cluster == self.cluster.id() { Ok((found, state)) } else { Err(errors::foreign(name)) }
     }
 
     async fn take_as_removed(&self, name: &Name, found: Found) -> Result<Writer, Error> {

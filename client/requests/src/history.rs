@@ -76,8 +76,8 @@ impl Client {
     }
 
     /// Sends [`PurgeHistory`], and waits for the deletion. Returns whether the name has had a history.
-    pub async fn purge_history(&self, name: &Name) -> Result<bool, Error> {
-        let request = PurgeHistory { request: self.new_request(), name: name.clone(), wait: self.timeout() };
+    pub async fn purge_history(&self, name: &Name, dry_run: bool) -> Result<bool, Error> {
+        let request = PurgeHistory { dry_run, request: self.new_request(), name: name.clone(), wait: self.timeout() };
         match self.until_done(&request, None).await {
             Err(error) if error.code == Code::NotFound => Ok(false),
             purged => purged.map(|()| true),

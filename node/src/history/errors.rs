@@ -49,10 +49,7 @@ pub(crate) fn no_history(name: &Name) -> Error {
     Error::new(Code::NotFound, format!("{name} has no history in global storage"))
 }
 
-pub(super) fn not_removed(name: &Name) -> Error {
-    Error::new(
-        Code::Conflict,
-        format!("the history of {name} is still in use, here or by another machine or cluster"),
-    )
-    .hint(format!("if its writer is gone, first take it with `cairn global adopt {name} --force`"))
+pub(super) fn foreign(name: &Name) -> Error {
+    Error::new(Code::Conflict, format!("the history of {name} belongs to another machine or cluster"))
+        .hint(format!("if its writer is gone, first take it with `cairn global adopt {name} --force`"))
 }

@@ -87,14 +87,18 @@ impl Service {
     }
 
     pub(super) async fn purge_history(&self, request: PurgeHistory) -> Result<Progress<()>, Error> {
-        let PurgeHistory { request: id, name, wait } = request;
+        let PurgeHistory { dry_run, request: id, name, wait } = request;
         if !self.core.limits.layout.has_histories() {
             return Err(no_history(&name));
         }
         let histories = self.histories(|role| role != HistoryRole::Reader)?;
+        if dry_run {
+            return histories.own_head(&name).boxed().await.map(|_| Progress::Done(()));
+        }
         let asked = format!("purge {name}");
         let Self { core, caller } = self.clone();
         let begin = |_| async move {
+            let _job = caller.job_share()?;
             let purged = retry(&core.env, wait, &|| histories.purge(&name).boxed()).await;
             caller.audit("purge history", name.as_str(), Some(id), purged.as_ref().err());
             purged

@@ -1,6 +1,6 @@
 # An API server that answers ordinary service accounts with 429.
 
-# Gives the accounts of Cairn's namespace a priority level without seats. The precedence is above that of the built-in schema.
+# Gives the accounts of Cairn's namespace a priority level without seats. Its schema matches before the built-in one.
 throttle_accounts() {
     apply <<END
 apiVersion: flowcontrol.apiserver.k8s.io/v1

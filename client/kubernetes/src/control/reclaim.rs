@@ -78,24 +78,17 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     Ok(())
 }
 
-/// Deletes the history too, if `keepDeleted` limits the life of the data. Returns `false` if that is left to the leader.
+/// Deletes the history too, if the period of `keepDeleted` has passed. Returns `false` if that is left to the leader.
 async fn end_history(context: &Context<'_>, volume: &Volume, name: &Name) -> Result<bool, Report> {
-    if volume.parameters().is_none_or(|parameters| parameters.keep_deleted.is_none()) {
+    // The teardown of a cluster deletes its volumes, and must leave their backups.
+    if volume.metadata.is_terminating() || volume.parameters().is_none_or(|it| it.keep_deleted.is_none()) {
         return Ok(true);
     }
     if !context.leads().await? {
         return Ok(false);
     }
-    match context.cairn.purge_history(name).await {
-        Ok(_) => {}
-        // Another cluster continues the history, or the operator does not wait for the bucket.
-        Err(error) if error.code == Code::Conflict || volume.metadata.is_terminating() => {
-            tracing::warn!(%name, %error, "a deleted volume keeps its history");
-        }
-        Err(error) => {
-            return Err(error.hint("see `cairn global status`; to leave the history, delete this volume").into());
-        }
-    }
+    let hint = "see `cairn global status`; to leave the history in the bucket, delete this volume";
+    context.cairn.purge_history(name, false).await.map_err(|error| error.hint(hint))?;
     Ok(true)
 }
 

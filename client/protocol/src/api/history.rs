@@ -141,6 +141,8 @@ pub struct ReleaseHistory {
 /// Deletes the versions in the history of a removed name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeHistory {
+    /// Only check that the history could be deleted after a removal of its name.
+    pub dry_run: bool,
     /// The id under which the work is polled.
     pub request: RequestId,
     /// The name.

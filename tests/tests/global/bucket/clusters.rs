@@ -45,6 +45,8 @@ fn unrelated_state_of_the_same_name_raises_an_alarm_until_the_history_is_adopted
     until_unhealthy(&cluster, "n2", "belongs to another state");
     assert_eq!(load(&bucket, ""), "one");
 
+    cluster.cairn("n2", ["rm", "app", "--purge", "--yes"]).expect(4);
+    cluster.cairn("n2", ["show", "app"]).expect(0);
     cluster.cairn("n2", ["global", "adopt", "app"]).expect(4);
     cluster.cairn("n2", ["global", "adopt", "app", "--force"]).expect(0);
     assert_eq!(cluster.cairn("n3", ["load", "app", "--out", "-"]).expect(0).text(), "one");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client_protocol::api::{Code, SegmentDetail, VersionDetail};
+use cairn_client_protocol::api::{Code, Error, SegmentDetail, VersionDetail};
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::confirm::{self, confirm};
 use cairn_client_terminal::output::Output;
@@ -25,7 +25,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
     if (is_set || purge) && !yes && !dry_run {
         let what = match version {
             Some(version) => format!("version {version}"),
-            None if purge => "all versions, even pinned ones and those in global storage,".into(),
+            None if purge => "all versions, even pinned ones, and the history in global storage".into(),
             None => "all versions, even pinned ones,".into(),
         };
         let named: Vec<_> = names.iter().take(NAMED_MAX).map(Name::as_str).collect();
@@ -82,13 +82,14 @@ async fn remove(
 
 /// Removes a name and its history. One of them may be gone already.
 async fn remove_with_history(client: &Client, name: &Name, output: &Output) -> Result<(), Report> {
-    let removed = match client.remove(client.new_request(), name, None).await {
-        Err(error) if error.code != Code::NotFound => return Err(error.into()),
-        removed => removed,
-    };
-    if !client.purge_history(name).await? {
-        removed?;
+    let has_history = client.purge_history(name, true).await?;
+    match client.remove(client.new_request(), name, None).await {
+        Err(error) if error.code != Code::NotFound || !has_history => return Err(error.into()),
+        _ => {}
     }
+    let unfinished =
+        |error: Error| Error { message: format!("{name} was removed, but not its history: {error}"), ..error };
+    client.purge_history(name, false).await.map_err(unfinished)?;
     output.print(&views::Removed { name, version: None, removed: true })
 }
 
