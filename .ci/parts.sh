@@ -49,7 +49,7 @@ part_lint() {
     RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --workspace --no-deps --locked
 }
 
-part install 'each way to install Cairn with cargo' "$manifests client/src/facade client/src/lib.rs tests/cargo-install.sh"
+part install 'each way to install Cairn with cargo' "$manifests client/src/facade client/src/lib.rs docs/rust.md tests/cargo-install.sh"
 part_install() { tests/cargo-install.sh; }
 
 part licences 'the licences and the sources of all dependencies' "$manifests"
@@ -95,7 +95,7 @@ part_plants() { sim/plants/run "$@"; }
 
 part fuzz '[DURATION [TARGET…]] the parsers of untrusted input, for 15m in all' \
     'tests/fuzz tests/parsers tests/corpus store/ client/protocol client/files client/cut client/kubernetes/src/authority
-     client/service/src/env_file client/service/src/run_command node/history/src/format node/src/config node/src/raft'
+     client/kubernetes/src/quantity client/service/src/env_file client/service/src/run_command node/history/src/format node/src/config node/src/raft'
 part_fuzz() {
     local span
     span=$(seconds "${1:-15m}")
