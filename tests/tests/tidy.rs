@@ -385,6 +385,15 @@ fn only_the_feature_kubernetes_compiles_the_dependencies_of_the_driver() {
 }
 
 #[test]
+fn crates_of_the_product_name_the_versions_that_cargo_package_needs() {
+    let needed = dependencies(&["-p", "cairn-node", "-p", "cairn-client", "--all-features"]);
+    for line in fs::read_to_string(root().join("Cargo.toml")).unwrap().lines() {
+        let Some((name, source)) = line.split_once(" = { path") else { continue };
+        assert!(name == "cairn-node" || !needed.contains(name) || source.contains("version"), "{line}");
+    }
+}
+
+#[test]
 fn readme_tests_reuse_the_build_of_the_demo() {
     let [demo, tests] =
         ["normal,build", "normal,build,dev"].map(|edges| tree(&["-e", edges, "--format", "{p} [{f}]"]));
