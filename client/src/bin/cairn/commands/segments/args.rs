@@ -217,8 +217,9 @@ pub(crate) struct RmArgs {
     pub(crate) if_digest: Option<Digest>,
     /// Also delete the name's history in global storage, even if the name was removed earlier.
     ///
-    /// Needs the right `operate`. Exits 4 if the history belongs to another machine or cluster.
-    #[arg(long, conflicts_with_all = ["version", "if_digest", "dry_run"])]
+    /// Needs the right `operate`. Exits 4 if the history belongs to another machine or cluster. --prefix does not find
+    /// removed names.
+    #[arg(long, conflicts_with_all = ["version", "if_digest"])]
     pub(crate) purge: bool,
     /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]

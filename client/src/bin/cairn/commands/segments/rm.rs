@@ -38,7 +38,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
         .await?;
     }
     if purge {
-        return for_each(names, output, async |name| remove_with_history(client, &name, output).await).await;
+        return for_each(names, output, async |name| remove_with_history(client, &name, dry_run, output).await).await;
     }
     for_each(names, output, async |name| {
         remove(client, name, version, if_digest, yes || is_set, dry_run, output).await
@@ -81,16 +81,22 @@ async fn remove(
 }
 
 /// Removes a name and its history. One of them may be gone already.
-async fn remove_with_history(client: &Client, name: &Name, output: &Output) -> Result<(), Report> {
+async fn remove_with_history(client: &Client, name: &Name, dry_run: bool, output: &Output) -> Result<(), Report> {
     let has_history = client.purge_history(name, true).await?;
-    match client.remove(client.new_request(), name, None).await {
-        Err(error) if error.code != Code::NotFound || !has_history => return Err(error.into()),
-        _ => {}
-    }
+    let removed = match dry_run {
+        true => client.check_remove(name, None).await.map(drop),
+        false => client.remove(client.new_request(), name, None).await.map(drop),
+    };
+    removed.or_else(|error| if error.code == Code::NotFound && has_history { Ok(()) } else { Err(error) })?;
     let unfinished =
         |error: Error| Error { message: format!("{name} was removed, but not its history: {error}"), ..error };
-    client.purge_history(name, false).await.map_err(unfinished)?;
-    output.print(&views::Removed { name, version: None, removed: true })
+    let is_found = if dry_run { has_history } else { client.purge_history(name, false).await.map_err(unfinished)? };
+    output.note(match (is_found, dry_run) {
+        (true, true) => format!("would delete the history of {name}"),
+        (true, false) => format!("deleted the history of {name}"),
+        (false, _) => format!("warning: found no history of {name}; a node whose global.layout is plain reads none"),
+    });
+    output.print(&views::Removed { name, version: None, removed: !dry_run })
 }
 
 async fn look_for_warning(client: &Client, name: &Name, version: Option<Version>) -> Result<Option<String>, Report> {
