@@ -10,6 +10,14 @@ pub(crate) enum Reclaim {
     /// Delete the PersistentVolume, and keep the segment.
     Object,
     ObjectAndData,
+    /// Also delete the history in global storage.
+    Everything,
+}
+
+impl Reclaim {
+    pub(crate) fn deletes_data(self) -> bool {
+        self != Self::Object
+    }
 }
 
 /// Decides what to delete. `all` are Cairn's volumes, one of which may have adopted the same segment.
@@ -41,8 +49,12 @@ fn plan_deletion(volume: &Volume, now: SystemTime) -> Option<Reclaim> {
     let Some(period) = parameters.keep_deleted else {
         return Some(if parameters.restore.is_some() { Reclaim::Object } else { Reclaim::ObjectAndData });
     };
+    // The teardown of a cluster deletes its volumes, and must leave their backups.
+    if volume.metadata.is_terminating() {
+        return Some(Reclaim::ObjectAndData);
+    }
     let age = volume.status.phase_since().and_then(|since| now.duration_since(since).ok());
-    (volume.metadata.is_terminating() || age >= Some(period)).then_some(Reclaim::ObjectAndData)
+    (age >= Some(period)).then_some(Reclaim::Everything)
 }
 
 #[cfg(test)]
@@ -109,9 +121,10 @@ mod tests {
         for (parameters, is_deleted, expected) in [
             (json!({ "keepDeleted": "2h" }), false, None),
             (json!({ "keepDeleted": "2h" }), true, Some(Reclaim::ObjectAndData)),
-            (json!({ "keepDeleted": "1h" }), false, Some(Reclaim::ObjectAndData)),
+            (json!({ "keepDeleted": "1h" }), false, Some(Reclaim::Everything)),
+            (json!({ "keepDeleted": "1h" }), true, Some(Reclaim::ObjectAndData)),
             (json!({ "restore": "auto" }), false, Some(Reclaim::Object)),
-            (json!({ "restore": "auto", "keepDeleted": "1h" }), false, Some(Reclaim::ObjectAndData)),
+            (json!({ "restore": "auto", "keepDeleted": "1h" }), false, Some(Reclaim::Everything)),
             (json!({ "ofALaterRelease": "" }), false, Some(Reclaim::Object)),
         ] {
             let volume = volume_with("Released", "Delete", is_deleted, &parameters);

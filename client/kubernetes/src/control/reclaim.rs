@@ -51,7 +51,7 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
 async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Result<(), Report> {
     let metadata = &volume.metadata;
     // A new claim of the same name may be about to continue the data, and the cache may lack its volume.
-    let has_heir = reclaim == Reclaim::ObjectAndData && has_heir(context, volume).await?;
+    let has_heir = reclaim.deletes_data() && has_heir(context, volume).await?;
     let (same, _) = context.api.list("", &[], |other: &Volume| other.segment() == volume.segment()).await?;
     let is_current = same.iter().any(|other| other.metadata.resource_version == metadata.resource_version);
     if has_heir || !is_current || plan(volume, same.iter(), SystemTime::now()) != Some(reclaim) {
@@ -60,36 +60,28 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     if same.len() == 1 {
         check_left(context, volume).await?;
     }
-    if reclaim == Reclaim::ObjectAndData
+    if reclaim.deletes_data()
         && let Some(name) = volume.name()
     {
         match delete_unless_pinned(context, volume, &name).await {
             // The object stays as a reminder, until the operator deletes it.
             Ok(false) if !metadata.is_terminating() => return Ok(()),
             Err(error) if error.code != Code::NotFound => return Err(error.into()),
-            Ok(false) => {}
-            _ if !end_history(context, volume, &name).await? => return Ok(()),
             _ => {}
+        }
+        if reclaim == Reclaim::Everything {
+            // Concurrent purges would fence each other.
+            if !context.leads().await? {
+                return Ok(());
+            }
+            let hint = "see `cairn global status`; to leave the history in the bucket, delete this volume";
+            context.cairn.purge_history(&name, false).await.map_err(|error| error.hint(hint))?;
         }
     }
     if context.api.finalize(volume, FINALIZER).await? {
         context.api.delete::<Volume>(&metadata.reference(), Deletion::Graceful).await?;
     }
     Ok(())
-}
-
-/// Deletes the history too, if the period of `keepDeleted` has passed. Returns `false` if that is left to the leader.
-async fn end_history(context: &Context<'_>, volume: &Volume, name: &Name) -> Result<bool, Report> {
-    // The teardown of a cluster deletes its volumes, and must leave their backups.
-    if volume.metadata.is_terminating() || volume.parameters().is_none_or(|it| it.keep_deleted.is_none()) {
-        return Ok(true);
-    }
-    if !context.leads().await? {
-        return Ok(false);
-    }
-    let hint = "see `cairn global status`; to leave the history in the bucket, delete this volume";
-    context.cairn.purge_history(name, false).await.map_err(|error| error.hint(hint))?;
-    Ok(true)
 }
 
 async fn has_heir(context: &Context<'_>, volume: &Volume) -> Result<bool, Error> {

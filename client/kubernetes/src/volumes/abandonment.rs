@@ -27,5 +27,5 @@ pub(super) async fn take_permission(kube: &Kubernetes, name: &Name, has_failed: 
 
 fn is_to_be_deleted(volumes: &[Volume]) -> bool {
     let plan = |volume| disposal::plan(volume, volumes.iter(), SystemTime::now());
-    volumes.iter().any(|volume| plan(volume) == Some(Reclaim::ObjectAndData))
+    volumes.iter().any(|volume| plan(volume).is_some_and(Reclaim::deletes_data))
 }
