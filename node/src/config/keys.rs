@@ -49,7 +49,7 @@ pub const KEYS: &[ConfigKey] = &[
     key("raft.election_min", Some("600ms"), "the minimum election time-out"),
     key("raft.election_max", Some("1200ms"), "the maximum election time-out"),
     key("raft.snapshot_every", Some("20000"), "the number of log entries between metadata snapshots"),
-    key("repair.after", Some("10m"), "the time a node is down before its copies and its vote move to other nodes"),
+    key("repair.after", Some("10m"), "the total of a node's recent outages after which its copies and its vote move"),
     key("repair.transfers", Some("2"), "the maximum number of concurrent repair transfers to a node"),
     key("repair.rate", Some("32MiB"), "the maximum rate of repairs to this node, in bytes per second"),
     key("repair.scrub_every", Some("7d"), "the period in which every copy on this node is verified once"),

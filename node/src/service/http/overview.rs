@@ -159,7 +159,7 @@ impl Overview {
         let age = report.map(|report| self.service.core.env.clock.now().saturating_sub(report.requested));
         let reported_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
         let seen_ms = node.last_seen_ms.filter(|_| self.has_quorum).into_iter().chain(reported_ms).min();
-        let down_ms = state.down.get(&node.id).map(|since| state.time.0.saturating_sub(since.0));
+        let down_ms = state.down_for(node.id).and_then(|down| u64::try_from(down.as_millis()).ok());
         json!({
             "info": node,
             "release": report.map(|report| &report.release).or(self.releases.get(&node.id)),
