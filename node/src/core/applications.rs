@@ -28,6 +28,10 @@ pub(crate) struct Assessments {
 /// The applications at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct Assessment {
+    /// That moment, by this node's clock. `None` before the first assessment.
+    pub(crate) at: Option<Duration>,
+    /// Whether this node's state was up to date.
+    pub(crate) had_quorum: bool,
     /// The last report of each member, of any age.
     pub(crate) reports: BTreeMap<NodeId, Arc<MemberReport>>,
     /// The applications, except those that are stopped and have neither an agent nor an alarm.

@@ -37,6 +37,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The interval for each member. A node of a large cluster thus sends 10 requests per second on average.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(100);
+/// Size of the largest cluster in which each scrape asks all members.
+const FRESH_MEMBERS_MAX: usize = 16;
 /// Maximum number of applications that a health report names for each kind of problem. The rest are only counted.
 const NAMED_MAX: usize = 3;
 
@@ -105,6 +107,24 @@ pub(super) async fn assess(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment
         last().clone()
     };
     core.assessments.running.get(compute).await
+}
+
+/// Returns an assessment for a scrape. All nodes are scraped, so fresh ones would cost the square of the cluster's size.
+pub(super) async fn recent(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment> {
+    let last = core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let members = core.now().state.members.len();
+    if is_recent(&last, has_quorum, members, core.env.clock.now()) { last } else { assess(core, has_quorum).await }
+}
+
+fn is_recent(last: &Assessment, has_quorum: bool, members: usize, now: Duration) -> bool {
+    // The next assessment in the background may be waiting for the leader, and then for a member.
+    let age_max = interval(members) + 2 * REPLY_TIMEOUT;
+    members > FRESH_MEMBERS_MAX && last.had_quorum == has_quorum && last.at.is_some_and(|at| now < at + age_max)
+}
+
+/// Returns the time between two assessments in the background.
+fn interval(members: usize) -> Duration {
+    INTERVAL_MIN.max(INTERVAL_PER_MEMBER * u32::try_from(members).unwrap_or(u32::MAX))
 }
 
 fn judge_of<'a>(
@@ -198,8 +218,8 @@ fn summarise<'a>(what: &str, mut messages: impl Iterator<Item = &'a String>, wit
 pub fn monitor(core: Arc<Core>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         while !core.stop.is_set() {
-            let members = u32::try_from(core.now().state.members.len()).unwrap_or(u32::MAX);
-            core.env.clock.sleep(INTERVAL_MIN.max(INTERVAL_PER_MEMBER * members)).await;
+            let members = core.now().state.members.len();
+            core.env.clock.sleep(interval(members)).await;
             if !core.now().state.applications.is_empty() {
                 let has_quorum = core.cluster.read(core.env.clock.now() + REPLY_TIMEOUT).await.is_ok();
                 assess(&core, has_quorum).await;
@@ -209,4 +229,25 @@ pub fn monitor(core: Arc<Core>) -> BoxFuture<'static, ()> {
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_cluster_reuses_an_assessment_until_the_next_one_is_overdue() {
+        let last = Assessment { at: Some(Duration::ZERO), had_quorum: true, ..Assessment::default() };
+        for (members, age, expected) in
+            [(16, 0, false), (17, 6, true), (17, 7, false), (100, 11, true), (100, 12, false)]
+        {
+            assert_eq!(
+                is_recent(&last, true, members, Duration::from_secs(age)),
+                expected,
+                "{members} nodes, {age} s"
+            );
+        }
+        assert!(!is_recent(&last, false, 100, Duration::ZERO), "the quorum is lost");
+        assert!(!is_recent(&Assessment::default(), false, 100, Duration::ZERO), "the node has just started");
+    }
 }

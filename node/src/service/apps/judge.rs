@@ -99,7 +99,13 @@ impl Judge<'_> {
         for segment in active.filter_map(|(id, _)| self.state.segments.get(id)) {
             agents.entry(&segment.name).or_default();
         }
-        let mut all = Assessment { reports: self.reports.clone(), inactive: records.len(), ..Assessment::default() };
+        let mut all = Assessment {
+            at: Some(self.now),
+            had_quorum: self.has_quorum,
+            reports: self.reports.clone(),
+            inactive: records.len(),
+            ..Assessment::default()
+        };
         for (name, agents) in &agents {
             let case = self.case(name, agents);
             let mut app = case.describe();

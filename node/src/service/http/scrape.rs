@@ -46,7 +46,7 @@ pub async fn scrape(core: &Arc<Core>, with_names: bool) -> io::Result<String> {
         Some(index) => core.cluster.applied(index, core.env.clock.now() + LEADER_TIMEOUT).await.is_some(),
         None => false,
     };
-    let (survey, assessment) = tokio::join!(survey::survey(core), apps::assess(core, is_current));
+    let (survey, assessment) = tokio::join!(survey::survey(core), apps::recent(core, is_current));
     let survey = survey.map_err(|error| io::Error::other(error.message))?;
     let Survey { census, backlog: waiting, .. } = survey.as_ref();
     let mut repairs = survey.repairs.clone();
