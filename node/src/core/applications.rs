@@ -32,6 +32,8 @@ pub(crate) struct Assessment {
     pub(crate) at: Option<Duration>,
     /// Whether this node's state was up to date.
     pub(crate) had_quorum: bool,
+    /// The members that were down, in order.
+    pub(crate) down: Vec<NodeId>,
     /// The last report of each member, of any age.
     pub(crate) reports: BTreeMap<NodeId, Arc<MemberReport>>,
     /// The applications, except those that are stopped and have neither an agent nor an alarm.

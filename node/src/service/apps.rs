@@ -112,8 +112,12 @@ pub(super) async fn assess(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment
 /// Returns an assessment for a scrape. All nodes are scraped, so fresh ones would cost the square of the cluster's size.
 pub(super) async fn recent(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment> {
     let last = core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let members = core.now().state.members.len();
-    if is_recent(&last, has_quorum, members, core.env.clock.now()) { last } else { assess(core, has_quorum).await }
+    let state = core.now().state;
+    if state.down.keys().eq(&last.down) && is_recent(&last, has_quorum, state.members.len(), core.env.clock.now()) {
+        last
+    } else {
+        assess(core, has_quorum).await
+    }
 }
 
 fn is_recent(last: &Assessment, has_quorum: bool, members: usize, now: Duration) -> bool {

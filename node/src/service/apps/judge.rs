@@ -102,6 +102,7 @@ impl Judge<'_> {
         let mut all = Assessment {
             at: Some(self.now),
             had_quorum: self.has_quorum,
+            down: self.state.down.keys().copied().collect(),
             reports: self.reports.clone(),
             inactive: records.len(),
             ..Assessment::default()

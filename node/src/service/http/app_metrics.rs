@@ -1,6 +1,7 @@
 //! The metrics of the cluster's applications. Every node reports all of them.
 
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use cairn_client_protocol::api::apps::{AlarmKind, App, AppState, Check, WarningKind};
 use prometheus_client::metrics::family::Family;
@@ -41,28 +42,29 @@ pub(super) fn register_totals(registry: &mut Registry, assessment: &Assessment) 
     );
 }
 
-/// Registers the series of each application.
-pub(super) fn register_each(registry: &mut Registry, assessment: &Assessment) {
+/// Registers the series of each application. The upper bounds grow by the time from the assessment until `scraped`.
+pub(super) fn register_each(registry: &mut Registry, assessment: &Assessment, scraped: Duration) {
+    let age = scraped.saturating_sub(assessment.at.unwrap_or_default());
     let mut apps: Vec<&App> = assessment.active.values().collect();
     apps.sort_by_key(|app| app.urgency());
     apps.truncate(NAMED_MAX);
-    let mut gauge = |name, help, value: fn(&App) -> Option<f64>| {
+    let mut gauge = |name, help, value: &dyn Fn(&App) -> Option<f64>| {
         let series = apps.iter().filter_map(|app| Some((vec![("name", app.name.to_string())], value(app)?)));
         register(registry, name, help, series);
     };
-    gauge("cairn_app_uptime_seconds", "Time since the command started", |app| Some(app.running_for?.as_secs_f64()));
-    gauge("cairn_app_healthy", "1 if the health check passes", |app| Some((app.health? == Check::Passing).into()));
-    gauge("cairn_app_unsaved_seconds", "Time since the agent noticed an unsaved change", |app| {
+    gauge("cairn_app_uptime_seconds", "Time since the command started", &|app| Some(app.running_for?.as_secs_f64()));
+    gauge("cairn_app_healthy", "1 if the health check passes", &|app| Some((app.health? == Check::Passing).into()));
+    gauge("cairn_app_unsaved_seconds", "Time since the agent noticed an unsaved change", &|app| {
         Some(app.unsaved_for?.as_secs_f64())
     });
-    gauge("cairn_app_unreplicated_seconds", "Highest possible age of a change that no other machine has", |app| {
-        Some(app.exposure.unreplicated?.as_secs_f64())
+    gauge("cairn_app_unreplicated_seconds", "Highest possible age of a change that no other machine has", &|app| {
+        Some(app.exposure.unreplicated?.saturating_add(age).as_secs_f64())
     });
-    gauge("cairn_app_unarchived_seconds", "Highest possible age of a change that global storage lacks", |app| {
-        Some(app.exposure.unarchived?.as_secs_f64())
+    gauge("cairn_app_unarchived_seconds", "Highest possible age of a change that global storage lacks", &|app| {
+        Some(app.exposure.unarchived?.saturating_add(age).as_secs_f64())
     });
-    gauge("cairn_app_pause_seconds", "Length of the last pause", |app| Some(app.pause?.as_secs_f64()));
-    gauge("cairn_app_standbys", "Standbys that may take over", |app| {
+    gauge("cairn_app_pause_seconds", "Length of the last pause", &|app| Some(app.pause?.as_secs_f64()));
+    gauge("cairn_app_standbys", "Standbys that may take over", &|app| {
         Some(app.standbys.iter().filter(|standby| standby.eligible).count() as f64)
     });
     let running = apps.iter().map(|app| {

@@ -46,6 +46,7 @@ pub async fn scrape(core: &Arc<Core>, with_names: bool) -> io::Result<String> {
         Some(index) => core.cluster.applied(index, core.env.clock.now() + LEADER_TIMEOUT).await.is_some(),
         None => false,
     };
+    let scraped = core.env.clock.now();
     let (survey, assessment) = tokio::join!(survey::survey(core), apps::recent(core, is_current));
     let survey = survey.map_err(|error| io::Error::other(error.message))?;
     let Survey { census, backlog: waiting, .. } = survey.as_ref();
@@ -100,7 +101,7 @@ pub async fn scrape(core: &Arc<Core>, with_names: bool) -> io::Result<String> {
     register_agents(&mut registry, &core.agents.totals(now));
     app_metrics::register_totals(&mut registry, &assessment);
     if with_names {
-        app_metrics::register_each(&mut registry, &assessment);
+        app_metrics::register_each(&mut registry, &assessment, scraped);
     }
     let help = "Bytes of copies that this process sent with sendfile";
     registry.register("cairn_sendfile_bytes", help, ConstCounter::new(sendfile_bytes()));
