@@ -6,6 +6,7 @@
 //! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
 //! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind;
 //!   `framing`: splits it into frames; [`commit_notices`]: spares a busy leader half of its messages;
+//!   [`heartbeats`]: spares it those that a read does not need;
 //! - [`identity`]: the node's cluster, id and incarnation; [`keyring`]: its secret keys; [`encrypted`]: connections
 //!   inside TLS;
 //! - `uptime`: the time since the last outage of the quorum;
@@ -16,6 +17,7 @@ pub mod commit_notices;
 pub mod contact;
 pub mod encrypted;
 pub(crate) mod framing;
+pub mod heartbeats;
 pub mod identity;
 pub mod idle;
 pub mod keyring;

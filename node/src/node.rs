@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::cluster::Cluster;
 use crate::cluster::encrypted::Port;
+use crate::cluster::heartbeats::Heartbeats;
 use crate::cluster::identity::Identity;
 use crate::cluster::keyring::KeyStore;
 use crate::cluster::links::Links;
@@ -161,7 +162,8 @@ impl Node {
         let keys = KeyStore::open(env.clone(), identity.incarnation).await?;
         let links =
             Links::new(env.clone(), identity.clone(), keys, &settings.limits, settings.supports, view.clone());
-        let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
+        let heartbeats = Heartbeats::new(settings.raft.heartbeat, settings.limits.down_after);
+        let network = Network { env: env.clone(), links: links.clone(), me: identity.node, heartbeats };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
         Ok(Self::launch(

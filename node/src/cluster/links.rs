@@ -370,6 +370,11 @@ impl Links {
         self.greet(&address, Port::Rpc, (node, incarnation)).await.is_ok()
     }
 
+    /// Returns whether a member votes, according to the applied entries.
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.view.borrow().membership.voter_ids().any(|voter| voter == node.0)
+    }
+
     /// Overrides a member's registered address, or removes the override if `to` is `None`. Returns whether anything
     /// changed.
     pub fn redirect(&self, node: NodeId, to: Option<Peer>) -> bool {

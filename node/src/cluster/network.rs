@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
@@ -21,6 +21,7 @@ use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 
 use super::commit_notices::coalesce;
+use super::heartbeats::Heartbeats;
 use super::links::{LinkError, Links, Port};
 use super::snapshot;
 use crate::env::Env;
@@ -36,6 +37,8 @@ pub struct Network {
     pub links: Arc<Links>,
     /// This node, for error messages.
     pub me: NodeId,
+    /// The initial state of each member's heartbeats.
+    pub heartbeats: Heartbeats,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -50,7 +53,12 @@ impl RaftNetworkFactory<Types> for Network {
             node: node.clone(),
             client: None,
             dialling: None,
+            heartbeats: None,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Link {
+        Link { heartbeats: Some(self.heartbeats), ..self.new_client(target, node).await }
     }
 }
 
@@ -75,6 +83,8 @@ pub struct Link {
     /// The pending connection attempt and its start time. Over a slow link it can outlast the message that started it;
     /// the next message then uses it.
     dialling: Option<(Duration, oneshot::Receiver<Result<PeerClient, LinkError>>)>,
+    /// `None` unless this link carries the heartbeats.
+    heartbeats: Option<Heartbeats>,
 }
 
 fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<Types> {
@@ -169,6 +179,12 @@ impl RaftNetworkV2<Types> for Link {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let (links, clock, target) = (self.links.clone(), self.env.clock.clone(), self.target);
+        if let Some(heartbeats) = &mut self.heartbeats
+            && !heartbeats.admit(links.is_voter(target), clock.now())
+        {
+            // Without a reply, openraft records nothing about the member. The plain log levels hide its warning.
+            return Box::pin(async { Ok(stream::empty().boxed()) });
+        }
         // The first append of a stream may be a heartbeat or a probe.
         let may_wait = move |(nth, append): &(usize, AppendEntriesRequest<Types>)| {
             *nth > 0 && append.entries.is_empty() && links.commit_notices.may_wait(target, clock.now())
