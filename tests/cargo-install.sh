@@ -9,6 +9,8 @@ work=$(mktemp -d)
 trap 'kill $(jobs -p) 2> /dev/null || true; wait; rm -rf "$work"' EXIT
 cd "$work"
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$work/target} CARGO_INCREMENTAL=0
+# Cargo takes the sources in its own cache as immutable, and would install the build of another commit.
+rm -rf "$CARGO_TARGET_DIR"/debug/.fingerprint/cairn-*
 
 step() { printf '\n== %s (after %s s)\n' "$*" "$SECONDS"; }
 
