@@ -3,10 +3,9 @@
 use cairn_client_protocol::api::Code;
 use cairn_client_requests::connection::Client;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
 use crate::TIMEOUT;
-use crate::fake::{Fake, Script};
+use crate::fake::{Fake, Script, bind};
 
 /// Checks that requests to both services fail without a retry, with this code and a hint that contains `advice`.
 async fn assert_final(endpoint: &str, code: Code, advice: &str) {
@@ -39,7 +38,7 @@ async fn malformed_endpoint_is_skipped_if_another_replies() {
 
 #[tokio::test]
 async fn http_server_fails_immediately_with_the_right_port() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = bind().await;
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {

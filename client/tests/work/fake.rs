@@ -16,6 +16,7 @@ use cairn_client_protocol::api::{
 };
 use cairn_client_protocol::codec::{answering, json};
 use cairn_client_protocol::introduction::First;
+use cairn_client_protocol::key::local;
 use cairn_client_protocol::wire::{self, Greeting, Offer, Pull, PullAnswer, Refusal, RefusalCode, Welcome};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder};
 use cairn_store::disk::{SPOOL_MARK, Ticket};
@@ -295,8 +296,18 @@ impl Fake {
     }
 }
 
-async fn bind() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").await.unwrap()
+/// Listens on a port for which no stopped node has left a key. A client would insist on TLS there.
+pub(crate) async fn bind() -> TcpListener {
+    // The skipped ports stay bound, so that each is tried once.
+    let mut skipped = Vec::new();
+    loop {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+        if matches!(local::find(&local::aliases(&at.to_string(), &[], at, at)), Ok(None)) {
+            return listener;
+        }
+        skipped.push(listener);
+    }
 }
 
 async fn greet(stream: &mut TcpStream) {
