@@ -217,7 +217,7 @@ struct Repair<'a> {
 }
 
 /// Explanation for deferred repairs.
-const DEFERRED: &str = "a node's copies are replaced once it has been down for repair.after, and not\n\
+const DEFERRED: &str = "a node's copies are replaced once its outages add up to repair.after, and not\n\
                         during a recovery; see `cairn cluster health`";
 /// Explanation of the column LIVE.
 const LIVE: &str = "LIVE counts the good copies on nodes that are up, including the owner's";

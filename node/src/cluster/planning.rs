@@ -16,13 +16,14 @@ use cairn_store::plan::{archive, repair};
 use cairn_store::segment::{Copy, CopyState, Segment, Version, VersionRecord};
 use cairn_store::time::WallTime;
 
-/// Returns all members as placement candidates.
-pub fn candidates(state: &State) -> Vec<Candidate> {
+/// Returns all members as placement candidates. `after` is the value of `repair.after`.
+pub fn candidates(state: &State, after: Duration) -> Vec<Candidate> {
     let candidate = |m: &Arc<Member>| Candidate {
         node: m.id,
         zone: m.profile.zone.clone(),
         up: m.up,
         draining: m.draining,
+        is_unsteady: state.downtime(m.id) >= after,
         bytes: state.used_bytes(m.id),
         capacity: m.profile.capacity,
     };
@@ -123,10 +124,9 @@ pub fn deferred(state: &State, after: Duration) -> impl Iterator<Item = (&Segmen
 fn sites(state: &State, after: Duration) -> Vec<repair::Site> {
     let site = |candidate: Candidate| {
         let tier = state.tiers.get(&candidate.node).and_then(|reach| reach.readable());
-        let is_unsteady = state.downtime(candidate.node) >= after;
-        repair::Site { gone: state.is_gone(candidate.node, after), is_unsteady, tier, candidate }
+        repair::Site { gone: state.is_gone(candidate.node, after), tier, candidate }
     };
-    candidates(state).into_iter().map(site).collect()
+    candidates(state, after).into_iter().map(site).collect()
 }
 
 /// Plans the uploads of the versions that are waiting for global storage.

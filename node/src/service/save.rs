@@ -392,7 +392,7 @@ impl Save {
             tie: core.env.rng.next(),
             ..Wish::default()
         };
-        let nodes = candidates(state);
+        let nodes = candidates(state, core.limits.repair_after);
         let live = place(&nodes, &wish).len();
         let need = usize::from(self.weakest_ack(state).needed(request.replicas));
         if live >= need {

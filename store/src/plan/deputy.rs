@@ -40,7 +40,8 @@ mod tests {
             });
             let candidates = [0, 1, 2, 3, 4, 5].map(NodeId).map(|node| {
                 let bytes = if roomy.contains(&node) { 0 } else { 95 };
-                Candidate { node, zone: String::new(), up: up.contains(&node), draining: false, bytes, capacity: 100 }
+                let up = up.contains(&node);
+                Candidate { node, zone: String::new(), up, draining: false, is_unsteady: false, bytes, capacity: 100 }
             });
             let fit = &(&(&up & &roomy) & &standbys) - &[NodeId(0)].into();
             let chosen = deputy(&candidates, NodeId(0), is_sick, &standbys, holders.clone(), 10);

@@ -17,6 +17,8 @@ pub struct Candidate {
     pub up: bool,
     /// Whether the node is draining.
     pub draining: bool,
+    /// Whether its recent outages add up to the limit, so that repair would replace its copies at the next one.
+    pub is_unsteady: bool,
     /// Total size of its copies, in bytes.
     pub bytes: u64,
     /// Its capacity, in bytes.
@@ -56,6 +58,7 @@ pub struct Wish {
 /// Each choice considers the zones with the fewest copies so far, including the owner's. It prefers the holders among
 /// their nodes. Otherwise it draws two with `tie` and takes the one that would be less full. Always taking the least
 /// full node would send all concurrent saves to it, and a new node would get every copy until it had caught up.
+/// An unsteady node comes last among the holders, and among the other nodes.
 pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
     let zone_of = |node: &NodeId| candidates.iter().find(|c| c.node == *node).map(|c| c.zone.as_str());
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
@@ -63,13 +66,13 @@ pub fn place(candidates: &[Candidate], wish: &Wish) -> Vec<NodeId> {
         *zones.entry(zone).or_default() += 1;
     }
     let mut left: Vec<&Candidate> = candidates.iter().filter(|c| usable(c, wish)).collect();
-    left.sort_unstable_by(|a, b| drawn(a, b, wish.tie));
+    left.sort_unstable_by(|a, b| steadier(a, b).then_with(|| drawn(a, b, wish.tie)));
     let mut chosen = Vec::new();
     while chosen.len() < wish.count {
         let in_zone = |c: &Candidate| zones.get(c.zone.as_str()).copied().unwrap_or(0);
         let fewest = left.iter().map(|c| in_zone(c)).min();
         let eligible = || left.iter().copied().filter(|c| Some(in_zone(c)) == fewest);
-        let emptier = || eligible().take(2).min_by(|a, b| fuller(a, b, wish.size));
+        let emptier = || eligible().take(2).min_by(|a, b| steadier(a, b).then_with(|| fuller(a, b, wish.size)));
         let Some(best) = eligible().find(|c| wish.holders.contains(&c.node)).or_else(emptier) else { break };
         left.retain(|c| c.node != best.node);
         *zones.entry(&best.zone).or_default() += 1;
@@ -139,6 +142,10 @@ fn has_room(candidate: &Candidate, wish: &Wish) -> bool {
         || candidate.bytes.saturating_add(wish.size) <= candidate.capacity
 }
 
+fn steadier(a: &Candidate, b: &Candidate) -> Ordering {
+    a.is_unsteady.cmp(&b.is_unsteady)
+}
+
 /// Compares the fractions of their capacity that both nodes would use, without rounding.
 fn fuller(a: &Candidate, b: &Candidate, size: u64) -> Ordering {
     let filled = |c: &Candidate, other: &Candidate| {
@@ -163,7 +170,15 @@ mod tests {
     use super::*;
 
     fn candidate(node: u64, zone: &str) -> Candidate {
-        Candidate { node: NodeId(node), zone: zone.into(), up: true, draining: false, bytes: 0, capacity: 1000 }
+        Candidate {
+            node: NodeId(node),
+            zone: zone.into(),
+            up: true,
+            draining: false,
+            is_unsteady: false,
+            bytes: 0,
+            capacity: 1000,
+        }
     }
 
     fn wish(count: usize) -> Wish {
@@ -175,15 +190,23 @@ mod tests {
     }
 
     #[test]
+    fn unsteady_node_is_chosen_only_as_a_holder_or_for_its_zone() {
+        let unsteady = Candidate { is_unsteady: true, ..candidate(2, "b") };
+        let all =
+            [unsteady, Candidate { bytes: 900, ..candidate(3, "c") }, Candidate { bytes: 950, ..candidate(4, "c") }];
+        for tie in 0..20 {
+            let chosen = |count, holders: &[u64]| {
+                place(&all, &Wish { tie, holders: nodes(holders).into_iter().collect(), ..wish(count) })
+            };
+            assert_eq!(chosen(2, &[]), nodes(&[3, 2]));
+            assert_eq!(chosen(1, &[2]), nodes(&[2]));
+            assert_eq!(chosen(1, &[2, 4]), nodes(&[4]));
+        }
+    }
+
+    #[test]
     fn holders_of_the_previous_version_are_preferred_unless_that_loses_a_zone() {
-        let candidate = |(node, zone): (u64, &str)| Candidate {
-            node: NodeId(node),
-            zone: zone.into(),
-            up: true,
-            draining: false,
-            bytes: node,
-            capacity: 100,
-        };
+        let candidate = |(node, zone): (u64, &str)| Candidate { bytes: node, capacity: 100, ..candidate(node, zone) };
         let nodes = [(1, "a"), (2, "b"), (3, "b"), (4, "b"), (5, "c"), (6, "a")].map(candidate);
         for tie in 0..20 {
             let wish = Wish { holders: [1, 4, 6].map(NodeId).into(), tie, ..wish(2) };

@@ -33,8 +33,6 @@ pub struct Site {
     pub candidate: Candidate,
     /// Whether the member has been down for too long for its copies to count.
     pub gone: bool,
-    /// Whether the member's recent outages have reached the limit for `gone`, even if the member is up now.
-    pub is_unsteady: bool,
     /// The global storage that the member can reach.
     pub tier: Option<TierId>,
 }
@@ -393,7 +391,7 @@ impl<'a> Planner<'a> {
             let site = candidate(copy.node);
             let crowd = site.and_then(|site| zones.get(site.zone.as_str()).copied());
             let fill = site.map(|site| u128::from(site.bytes) * 1000 / u128::from(site.capacity.max(1)));
-            (crowd, self.sites.get(&copy.node).map(|site| site.is_unsteady), fill, copy.id)
+            (crowd, site.map(|site| site.is_unsteady), fill, copy.id)
         };
         staying.iter().filter(|copy| segment.owner != Some(copy.node)).max_by_key(rank).copied()
     }

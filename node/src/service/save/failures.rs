@@ -45,7 +45,7 @@ impl Failures {
             return source_failed(&why);
         }
         let Standing { others, hopeful, .. } = standing;
-        let nodes = candidates(&inputs.core.now().state);
+        let nodes = candidates(&inputs.core.now().state, inputs.core.limits.repair_after);
         let able = able(&nodes, wish);
         let unable = unable(&nodes, wish);
         let mut message = format!(

@@ -158,7 +158,7 @@ impl Save {
 pub(super) fn archivist_for(core: &Core, state: &State, wish: &Wish) -> Option<NodeId> {
     let others = state.members.keys().copied().filter(|node| !core.global.is_writable_by(state, *node));
     let without = wish.without.iter().copied().chain(others).collect();
-    place(&candidates(state), &Wish { count: 1, without, ..wish.clone() }).first().copied()
+    place(&candidates(state, core.limits.repair_after), &Wish { count: 1, without, ..wish.clone() }).first().copied()
 }
 
 /// Whether the version is published in global storage or, if it has been removed, a newer version is.

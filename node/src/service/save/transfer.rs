@@ -426,7 +426,7 @@ impl Replication {
         self.wish.count = usize::from(self.order.request.replicas).saturating_sub(self.wish.beside.len());
         let slow = core.transfers.slow_nodes.at(core.env.clock.now());
         let needed = if self.tolerance == Tolerance::Strict { request.replicas.into() } else { 1 };
-        targets.extend(place_avoiding(&candidates(&state), &self.wish, &slow, needed));
+        targets.extend(place_avoiding(&candidates(&state, core.limits.repair_after), &self.wish, &slow, needed));
         for leg in legs(&core, &state, &self.order.request, &targets, &self.wish) {
             self.pending.insert(leg.node);
             self.push_to(&state, leg);

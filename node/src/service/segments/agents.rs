@@ -61,9 +61,8 @@ impl Service {
         let newest = segment.versions.get(&segment.head);
         let holders = newest.iter().flat_map(|newest| newest.durable()).map(|copy| copy.node).collect();
         let size = newest.map_or(0, |newest| newest.size).max(refused_size);
-        let chosen = segment
-            .owner
-            .and_then(|owner| deputy(&candidates(&state), owner, is_node_sick, &standbys, holders, size));
+        let nodes = candidates(&state, self.core.limits.repair_after);
+        let chosen = segment.owner.and_then(|owner| deputy(&nodes, owner, is_node_sick, &standbys, holders, size));
         let member = chosen.and_then(|node| state.members.get(&node));
         Ok(Situation {
             failing_for: failing.map(|failing| failing.span).unwrap_or_default(),

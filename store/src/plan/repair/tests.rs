@@ -11,8 +11,16 @@ use crate::time::{LogTime, WallTime};
 
 fn site(node: u64, zone: &str) -> Site {
     let zone = zone.into();
-    let candidate = Candidate { node: NodeId(node), zone, up: true, draining: false, bytes: 0, capacity: 1000 };
-    Site { candidate, gone: false, is_unsteady: false, tier: None }
+    let candidate = Candidate {
+        node: NodeId(node),
+        zone,
+        up: true,
+        draining: false,
+        is_unsteady: false,
+        bytes: 0,
+        capacity: 1000,
+    };
+    Site { candidate, gone: false, tier: None }
 }
 
 /// Returns five nodes, each in its own zone.
@@ -261,7 +269,7 @@ fn surplus_copy_is_released_from_the_most_crowded_zone_and_never_from_the_owner(
     sites[0].candidate.zone = "z1".into();
     sites[1].candidate.bytes = 500;
     assert_eq!(retired_from(&plan(&sites, [&many], &rule())), [2], "the fullest");
-    sites[2].is_unsteady = true;
+    sites[2].candidate.is_unsteady = true;
     assert_eq!(retired_from(&plan(&sites, [&many], &rule())), [3], "the one that keeps failing");
 }
 
