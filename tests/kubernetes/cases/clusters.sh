@@ -47,6 +47,8 @@ case_postgres_loses_its_cluster() {
     apply_shop
     await_claim_event data-cuts-0 ProvisioningFailed 'waits for its backup.*cairn global status'
     expect "the database" "$(field pod/cuts-0 .status.phase)" Pending
+    # This claim cannot have a backup, so it does not wait.
+    expect_no_note plain
     start_bucket
     began=$(now)
     start_clients cuts
@@ -54,7 +56,7 @@ case_postgres_loses_its_cluster() {
     DATABASES=(cuts)
     await_successors "$began"
     check_rows cuts "$saved"
-    expect_no_note plain
+    await_upload plain
     await_claim_event careful ProvisioningFailed 'cairn global adopt kubernetes/shop/careful --force'
     quietly cairn global adopt kubernetes/shop/careful --force
     expect_note careful second

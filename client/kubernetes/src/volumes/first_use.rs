@@ -3,6 +3,9 @@
 //! A name without a version is either new or lost, for example after `cairn rm`. Cairn cannot distinguish the two, so the
 //! PersistentVolume is annotated after version 1 is saved, and before a pod can write.
 
+use cairn_client_protocol::api::history::RegisterNew;
+use cairn_client_requests::connection::Client;
+use cairn_store::segment::Kind;
 use serde_json::json;
 
 use crate::agent::directory::Pod;
@@ -15,8 +18,8 @@ use crate::objects::Volume;
 /// Attempts to annotate a volume. The host adds its name at about the same time.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Returns the reason why a volume without a version must not start empty, or `None` if it may.
-pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<String>> {
+/// Prepares a volume without a version to start empty, or returns the reason why it must not.
+pub(super) async fn admit(api: &Api, local_node: &Client, spec: &Spec) -> anyhow::Result<Option<String>> {
     let name = spec.name.as_str();
     if !spec.parameters.may_create {
         return Ok(Some(format!(
@@ -26,13 +29,24 @@ pub(super) async fn refusal(api: &Api, spec: &Spec) -> anyhow::Result<Option<Str
     }
     let (volumes, _) = api.list("", &[], |volume: &Volume| volume.segment() == Some(name)).await?;
     anyhow::ensure!(!volumes.is_empty(), "no PersistentVolume has the volumeHandle {name}");
-    Ok(volumes.into_iter().find(Volume::is_used).map(|volume| {
-        format!(
+    if let Some(volume) = volumes.iter().find(|volume| volume.is_used()) {
+        return Ok(Some(format!(
             "the volume has been used, but the cluster has no version of {name}; restore it with `cairn save {name} \
              DIRECTORY`, or start empty with `kubectl annotate pv {} {USED_ANNOTATION}-`",
             volume.metadata.name
-        )
-    }))
+        )));
+    }
+    // A name with the uid of its own claim has no backup, so its pod need not wait for an unreachable bucket.
+    if volumes.iter().all(|volume| volume.bound_claim().is_some_and(|claim| claim.segment() == name)) {
+        let request = RegisterNew {
+            request: local_node.new_request(),
+            name: spec.name.clone(),
+            kind: Kind::Tree,
+            wait: local_node.wait_in_all(),
+        };
+        local_node.send(&request).await?;
+    }
+    Ok(None)
 }
 
 /// Annotates the PersistentVolume that is about to be published to `pod`.

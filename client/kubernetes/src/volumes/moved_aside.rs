@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client_protocol::status_file::{AgentStatus, StatusFile};
-use cairn_client_requests::connection::Client;
 use tokio::time::sleep;
 
 use super::{Volumes, blocking};
@@ -23,7 +22,7 @@ const REPORTED_MAX: usize = 64;
 type Reported = BTreeMap<PathBuf, StatusFile>;
 
 pub(crate) async fn keep_reporting(volumes: &Volumes) -> Infallible {
-    let client = Client::new(volumes.shared.endpoints.iter().take(1).cloned().collect(), SEARCH_INTERVAL);
+    let client = volumes.shared.local_node(SEARCH_INTERVAL);
     let mut reported = Reported::new();
     loop {
         sleep(SEARCH_INTERVAL).await;

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_client_agent::driver::REQUEST_MAX;
 use cairn_client_protocol::backoff::Backoff;
+use cairn_client_requests::connection::Client;
 use cairn_store::name::Name;
 use cairn_store::proc::OWN_PROGRAM;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -52,6 +54,10 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(endpoints: Vec<String>, fencing: bool, kube: Kubernetes) -> Self {
         Self { endpoints, fencing, kube, staged: Mutex::default(), is_stopping: AtomicBool::default() }
+    }
+
+    pub(super) fn local_node(&self, timeout: Duration) -> Client {
+        Client::new(self.endpoints.iter().take(1).cloned().collect(), timeout)
     }
 
     pub(super) fn staged(&self) -> MutexGuard<'_, BTreeMap<Name, watch::Sender<Condition>>> {
@@ -161,7 +167,8 @@ impl Supervisor {
         }
         let mut code = self.run_agent(backoff, if is_abandoned { Mode::Discard } else { Mode::Continue }).await?;
         if code == Some(EXIT_NO_STATE.into()) {
-            match first_use::refusal(self.shared.kube.api(), &self.spec).await.map_err(io::Error::other)? {
+            let local_node = self.shared.local_node(REQUEST_MAX);
+            match first_use::admit(self.shared.kube.api(), &local_node, &self.spec).await.map_err(io::Error::other)? {
                 Some(text) => self.report(Reason::StateMissing, text),
                 None => code = self.run_agent(backoff, Mode::Create).await?,
             }

@@ -69,6 +69,7 @@ macro_rules! with_calls {
             history::ReadHistory => "read_history" -> Progress<()>, changes;
             history::ShowHistory => "show_history" -> api::history::HistoryStatus, reads;
             history::ReleaseHistory => "release_history" -> Progress<()>, changes;
+            history::RegisterNew => "register_new" -> (), changes;
             history::PurgeHistory => "purge_history" -> Progress<()>, changes;
 
             // Rules and orders

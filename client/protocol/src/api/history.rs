@@ -138,6 +138,20 @@ pub struct ReleaseHistory {
     pub wait: Duration,
 }
 
+/// Registers a name that is too new to have a history, so that its first claim need not read global storage. Does
+/// nothing if the name is registered, or if the node keeps no histories.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterNew {
+    /// The request id.
+    pub request: RequestId,
+    /// The name, which the caller has made unique.
+    pub name: Name,
+    /// The kind of its versions.
+    pub kind: Kind,
+    /// Time for which the node waits for a quorum.
+    pub wait: Duration,
+}
+
 /// Deletes the versions in the history of a removed name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeHistory {

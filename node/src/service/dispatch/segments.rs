@@ -3,7 +3,9 @@
 use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowFormerOwner, ShowSituation};
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
-use cairn_client_protocol::api::history::{PurgeHistory, ReadHistory, ReleaseHistory, ShowHistory, TakeHistory};
+use cairn_client_protocol::api::history::{
+    PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, ShowHistory, TakeHistory,
+};
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
 use cairn_client_protocol::api::{
@@ -253,6 +255,13 @@ impl Handle for ReleaseHistory {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
         let asked = service.change_of("release history", &[Right::Operate], &self.name, &mut self.request).polled();
         service.guard(asked, service.release_history(self)).await
+    }
+}
+
+impl Handle for RegisterNew {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("register", &[Right::Claim], &self.name, &mut self.request);
+        service.guard(asked, service.register_new(self)).await
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::agent::ReviveLease;
+use cairn_client_protocol::api::history::RegisterNew;
 use cairn_client_protocol::api::{
     ClaimRequest, Claimed, Code, Error, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest,
 };
@@ -71,7 +72,11 @@ impl Service {
             return Ok(reply.clone());
         }
         let state = match request.create {
-            Some(kind) if state.by_name(name).is_none() => self.register(request, kind, deadline).await?,
+            Some(kind) if state.by_name(name).is_none() => {
+                core.storage.check_restored().await?;
+                self.check_no_history(name).await?;
+                self.register(request.request, name, kind, deadline).await?
+            }
             _ => state,
         };
         let segment = state.by_name(name).ok_or_else(|| no_such_name(name))?;
@@ -89,12 +94,19 @@ impl Service {
         core.cluster.propose_and_see(claim(second, segment), deadline).await
     }
 
+    pub(crate) async fn register_new(&self, request: RegisterNew) -> Result<(), Error> {
+        let RegisterNew { request, name, kind, wait } = request;
+        if self.core.limits.layout.has_histories() {
+            self.core.storage.check_restored().await?;
+            self.register(request, &name, kind, self.deadline(wait)).await?;
+        }
+        Ok(())
+    }
+
     /// Registers a name without a version, so that it can be claimed. Succeeds too if the name is already taken.
-    async fn register(&self, request: &ClaimRequest, kind: Kind, deadline: Duration) -> Result<State, Error> {
-        let (core, name) = (&self.core, &request.name);
-        core.storage.check_restored().await?;
-        self.check_no_history(name).await?;
-        let step = request.request.step(&format!("register {name} {}", core.me()));
+    async fn register(&self, id: RequestId, name: &Name, kind: Kind, deadline: Duration) -> Result<State, Error> {
+        let core = &self.core;
+        let step = id.step(&format!("register {name} {}", core.me()));
         let (segment, owner) = (SegmentId(core.env.uuid()), core.me());
         let register = |request| Command::Register { request, name: name.clone(), segment, owner, kind };
         match propose_step(core, self.caller.who(), name, step, deadline, register).await? {
