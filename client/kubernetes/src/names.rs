@@ -35,6 +35,8 @@ pub(super) const CLUSTER_SECRET: &str = "cairn-cluster";
 
 /// Label of a segment with the uid of the claim or the snapshot for which it was last filled with a copy.
 pub(super) const COPY_LABEL: &str = "kubernetes-copy";
+/// Label of a snapshot's segment with the size of its claim, in bytes.
+pub(super) const SIZE_LABEL: &str = "kubernetes-size";
 
 pub(super) const SNAPSHOT_PREFIX: &str = "kubernetes-snapshots/";
 const SEGMENT_PREFIX: &str = "kubernetes/";

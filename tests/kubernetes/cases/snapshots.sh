@@ -34,7 +34,7 @@ case_snapshots_and_clones() {
 }
 
 case_wrong_sources() {
-    local owner
+    local owner handle
     use_chart
     need_snapshots
     claim unused cairn
@@ -42,6 +42,7 @@ case_wrong_sources() {
     take_snapshot empty unused
     size=1Mi restore_claim small cairn empty
     await_claim_event small ProvisioningFailed 'at least that size'
+    handle=$(field "volumesnapshotcontent/$(content_of empty)" .status.snapshotHandle)
 
     owner=$namespace namespace=$namespace-other
     quietly kubectl create namespace "$namespace"
@@ -57,6 +58,9 @@ case_wrong_sources() {
     expect "the claims" "$(field pvc '.items[*].status.phase')" 'Pending Pending Pending Pending'
     quietly k annotate pvc mistyped "$DRIVER/source=ignore"
     await_bound mistyped
+    import_snapshot imported "$handle"
+    size=1Mi restore_claim small cairn imported
+    await_claim_event small ProvisioningFailed 'at least that size'
 }
 
 case_postgres_snapshot() {

@@ -31,14 +31,18 @@ need_snapshots() {
 content_of() { echo "snapcontent-$(field "volumesnapshot/$1" .metadata.uid)"; }
 snapshots_in_namespace() { cairn ls "kubernetes-snapshots/$namespace/" | jq '.segments | length'; }
 
-# take_snapshot NAME CLAIM
-take_snapshot() {
+# take_snapshot NAME CLAIM, import_snapshot NAME HANDLE
+take_snapshot() { create_snapshot "$1" "volumeHandle: $(name_of "$2")"; }
+import_snapshot() { create_snapshot "$1" "snapshotHandle: $2"; }
+
+# create_snapshot NAME SOURCE: the driver reads the source only from the content.
+create_snapshot() {
     local content
     apply <<END
 apiVersion: $SNAPSHOT_API/v1
 kind: VolumeSnapshot
 metadata: {name: $1}
-spec: {volumeSnapshotClassName: cairn, source: {persistentVolumeClaimName: $2}}
+spec: {volumeSnapshotClassName: cairn}
 END
     content=$(content_of "$1")
     apply <<END
@@ -48,7 +52,7 @@ metadata: {name: $content, finalizers: [snapshot.storage.kubernetes.io/volumesna
 spec:
   driver: $(field volumesnapshotclass/cairn .driver)
   deletionPolicy: $(field volumesnapshotclass/cairn .deletionPolicy)
-  source: {volumeHandle: $(name_of "$2")}
+  source: {$2}
   volumeSnapshotRef: {namespace: $namespace, name: $1, uid: ${content#*-}}
 END
     await "the snapshot $1 is ready" matches '"readyToUse":true' field "volumesnapshotcontent/$content" .status

@@ -21,7 +21,7 @@ use super::context::{Context, PASS_INTERVAL};
 use crate::agent::NEW_VOLUME_MODE;
 use crate::agent::head_start::is_application;
 use crate::agent::spec::REPLICAS_DEFAULT;
-use crate::names::{self, COPY_LABEL, SAVE_DONE_ANNOTATION, SAVE_WANTED_ANNOTATION};
+use crate::names::{self, COPY_LABEL, SAVE_DONE_ANNOTATION, SAVE_WANTED_ANNOTATION, SIZE_LABEL};
 use crate::objects::Volume;
 
 /// Longest wait for the source's host to save it.
@@ -42,6 +42,8 @@ pub(super) struct Target<'a> {
     /// `None`: two, or fewer while a node is down.
     pub(super) replicas: Option<u8>,
     pub(super) archive: Option<Policy>,
+    /// The size that a claim needs to restore the copy, in bytes.
+    pub(super) size: Option<u64>,
 }
 
 /// Makes the source the target's newest version. After one success it does nothing, and needs no source.
@@ -54,11 +56,12 @@ pub(super) async fn once(
     if before.as_ref().and_then(|before| before.labels.get(COPY_LABEL)).is_some_and(|uid| uid == target.uid) {
         return Ok(());
     }
+    let size = target.size.map(|size| (SIZE_LABEL.into(), size.to_string()));
     let options = SaveOptions {
         replicas: target.replicas.unwrap_or(REPLICAS_DEFAULT),
         may_degrade: target.replicas.is_none(),
         archive: target.archive,
-        labels: [(COPY_LABEL.into(), target.uid.into())].into(),
+        labels: [(COPY_LABEL.into(), target.uid.into())].into_iter().chain(size).collect(),
         keep_as_before: true,
         claim: before.is_some(),
         if_version: Some(before.and_then(|before| before.summary.head).unwrap_or_default()),

@@ -83,7 +83,8 @@ async fn fill(
         None => (names::parse(&reference.segment())?, None),
     };
     let Some(wanted) = source::wanted(claim)? else { return Ok((name, origin)) };
-    let target = Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None };
+    let target =
+        Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
     copy::once(context, source::find(context.api, claim, wanted, origin), target).await?;
     Ok((name, Some(format!("the {} {}", wanted.kind, wanted.name))))
 }

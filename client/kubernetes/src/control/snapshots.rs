@@ -15,7 +15,7 @@ use super::context::Context;
 use super::copy::{self, Source, Target};
 use crate::events::Event;
 use crate::message::describe;
-use crate::names::{self, SNAPSHOT_PREFIX};
+use crate::names::{self, SIZE_LABEL, SNAPSHOT_PREFIX};
 use crate::objects::{Content, ObjectRef, Volume};
 
 /// The snapshot controller sets this finalizer, and the driver removes it.
@@ -89,19 +89,20 @@ async fn is_disposable(context: &Context<'_>, content: &Content, name: &Name) ->
 }
 
 async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
-    let mut size = None;
     if let Some(handle) = &content.spec.source.volume_handle {
         let volumes = context.volumes.objects().await;
         let volume = volumes.values().find(|it| it.segment() == Some(handle) && it.bound_claim().is_some());
-        size = volume.and_then(|volume| volume.spec.capacity.bytes());
+        let size = volume.and_then(|volume| volume.spec.capacity.bytes());
         let deleted = || Report::invalid(format!("the claim of {handle} was deleted"), "delete this snapshot");
         let source = async { Ok(Source::Volume(volume.ok_or_else(deleted)?.clone().into())) };
         let replicas = volume.and_then(Volume::parameters).and_then(|parameters| parameters.replicas);
         // In a bucket, each snapshot would be a whole copy beside the volume's own history.
-        let target = Target { name, uid: &content.metadata.uid, replicas, archive: Some(Policy::Never) };
+        let target = Target { name, uid: &content.metadata.uid, replicas, archive: Some(Policy::Never), size };
         copy::once(context, source, target).await?;
     }
-    let newest = context.find(name).await?.and_then(|mut segment| segment.versions.pop());
+    let segment = context.find(name).await?;
+    let size = segment.as_ref().and_then(|segment| segment.labels.get(SIZE_LABEL)?.parse::<u64>().ok());
+    let newest = segment.and_then(|mut segment| segment.versions.pop());
     let newest = newest
         .ok_or_else(|| Report::invalid(format!("{name} has no version"), "use a name that `cairn ls` shows"))?;
     let status = json!({
