@@ -195,6 +195,12 @@ impl Api {
         self.change(self.request::<T>(Method::POST, namespace, &[], &[]), "application/json", object).await
     }
 
+    /// Fails if the server would refuse to create an object without a namespace.
+    pub(super) async fn check_creation<T: Resource>(&self, object: &Value) -> Result<(), Error> {
+        let request = self.request::<T>(Method::POST, "", &[], &[("dryRun", "All")]);
+        self.change(request, "application/json", object).await.map(drop)
+    }
+
     /// Applies a JSON merge patch. Returns `false` if the object has changed since it was read.
     pub(super) async fn patch<T: Resource>(&self, object: &T, patch: Value) -> Result<bool, Error> {
         self.patch_part(object, "", patch).await

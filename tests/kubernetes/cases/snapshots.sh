@@ -63,6 +63,34 @@ case_wrong_sources() {
     await_claim_event small ProvisioningFailed 'at least that size'
 }
 
+case_refused_volume_leaves_no_copy() {
+    use_chart
+    trap 'quietly kubectl delete validatingadmissionpolicy,validatingadmissionpolicybinding refuse --ignore-not-found' EXIT
+    claim source cairn
+    await_bound source
+    apply <<END
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: refuse}
+spec:
+  matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [persistentvolumes]}]}
+  validations: [{expression: "false", message: no more volumes}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: refuse}
+spec: {policyName: refuse, validationActions: [Deny]}
+END
+    await "the policy applies" matches 'no more volumes' try_to_create_again "pv/$(volume_of source)"
+    clone_claim clone cairn source
+    await_claim_event clone ProvisioningFailed 'no more volumes'
+    expect "copies" "$(cairn ls "kubernetes/$namespace/" | jq '.segments | length')" 0
+    quietly kubectl delete validatingadmissionpolicybinding refuse
+    await_bound clone
+}
+
+try_to_create_again() { kubectl get "$1" -o json | kubectl create --dry-run=server -f - 2>&1 || true; }
+
 case_postgres_snapshot() {
     local database began
     use_postgres

@@ -60,7 +60,7 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
         return Ok(());
     }
     let reference = claim.metadata.reference();
-    let (name, origin) = fill(context, claim, &parameters).await?;
+    let (name, origin) = fill(context, claim, class, &parameters).await?;
     // If the claim was deleted meanwhile, the reclaim of this volume deletes its data.
     if context.api.create::<Volume>("", &volume_for(claim, class, &name, origin.is_none())).await? {
         let volume = origin.map_or("an empty volume".into(), |origin| format!("a volume from {origin},"));
@@ -75,6 +75,7 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
 async fn fill(
     context: &Context<'_>,
     claim: &Claim,
+    class: &Class,
     parameters: &Parameters,
 ) -> Result<(Name, Option<String>), Report> {
     let reference = claim.metadata.reference();
@@ -83,6 +84,8 @@ async fn fill(
         None => (names::parse(&reference.segment())?, None),
     };
     let Some(wanted) = source::wanted(claim)? else { return Ok((name, origin)) };
+    // Only the reclaim of a volume deletes the copy.
+    context.api.check_creation::<Volume>(&volume_for(claim, class, &name, false)).await?;
     let target =
         Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
     copy::once(context, source::find(context.api, claim, wanted, origin), target).await?;
