@@ -59,8 +59,7 @@ pub struct RunArgs {
     /// How to read files that the command is writing.
     #[arg(long, value_name = "MODE", value_enum, default_value_t = CaptureArg::Auto)]
     pub(crate) capture: CaptureArg,
-    /// Return from each fsync of the command only when its data has a committed copy on another node. Implies --capture
-    /// mount.
+    /// Return from each fsync of the command only when its data is durable on another node. Implies --capture mount.
     #[arg(long)]
     pub sync: bool,
     /// Longest pause of the command for one cut: 1ms to 1h. A cut that needs longer is dropped.

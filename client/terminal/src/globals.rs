@@ -27,7 +27,7 @@ pub struct Globals {
     endpoint: Vec<String>,
     /// How long to keep retrying. For save and load, the longest time without progress. For watch, follow and run,
     /// the longest time that the cluster may be unreachable, not how long they run.
-    /// [default: 30s; none for watch, follow, run and node drain]
+    /// [default: 30s; none for watch, follow, node drain, and run before its last save]
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
     /// Run the command as a call of the Python package.
