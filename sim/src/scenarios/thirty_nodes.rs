@@ -1,5 +1,5 @@
-//! Thirty nodes with five voters in five zones. Several nodes, including the leader and another voter, are lost
-//! simultaneously and replaced. Others are removed.
+//! Thirty nodes or more, with five voters in five zones. Several nodes, including the leader and another voter, are
+//! lost simultaneously and replaced. Others are removed.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,9 @@ use super::copies::{save_some, until_replicated_without};
 use super::members::{come_back, remove, until_off};
 use crate::cluster::Cluster;
 
-const NODES: usize = 30;
 const VOTERS: usize = 5;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
-    ensure!(cluster.machines().len() == NODES, "{} machines", cluster.machines().len());
     until_voting(&cluster, &[]).await?;
     let names = save_some(&cluster).await?;
 

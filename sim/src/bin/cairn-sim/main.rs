@@ -54,6 +54,9 @@ enum Task {
         /// Run this scenario instead of a random run.
         #[arg(long)]
         scenario: Option<String>,
+        /// Add executors to the scenario's cluster until it has this number of nodes.
+        #[arg(long, requires = "scenario")]
+        nodes: Option<usize>,
         /// Print every event to stderr.
         #[arg(long)]
         trace: bool,
@@ -102,9 +105,11 @@ fn main() -> anyhow::Result<ExitCode> {
             };
             batch::run(&scenarios, seeds, jobs)
         }
-        Task::Replay { seed, scenario: Some(name), trace, .. } => {
+        Task::Replay { seed, scenario: Some(name), nodes, trace, .. } => {
             let (play, trace) = (named(&name)?, Trace::begin(trace)?);
-            let outcome = world::run((play.spec)(), seed, &trace, (play.scenario)());
+            let mut spec = (play.spec)();
+            spec.executors = spec.executors.max(nodes.unwrap_or_default().saturating_sub(spec.storage));
+            let outcome = world::run(spec, seed, &trace, (play.scenario)());
             report(&format!("{name} seed {seed}"), &trace, outcome)
         }
         Task::Replay { seed, trace, only, plan, tally: counted, .. } => {
