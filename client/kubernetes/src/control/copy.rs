@@ -72,7 +72,7 @@ pub(super) async fn once(
         Source::Volume(volume) => {
             let name = names::parse(volume.segment().unwrap_or_default())?;
             let is_new = !volume.is_used() && volume.parameters().is_some_and(|parameters| parameters.may_create);
-            if is_new && context.find(&name).await?.is_none() {
+            if is_new && context.find(&name).await?.is_none_or(|segment| segment.summary.head.is_none()) {
                 return save_empty(context.cairn, options).await;
             }
             await_fresh_save(context, &volume.metadata.uid, &name).await?;

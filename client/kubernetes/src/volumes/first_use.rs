@@ -32,11 +32,11 @@ pub(super) async fn admit(api: &Api, local_node: &Client, spec: &Spec) -> anyhow
     if let Some(volume) = volumes.iter().find(|volume| volume.is_used()) {
         return Ok(Some(format!(
             "the volume has been used, but the cluster has no version of {name}; restore it with `cairn save {name} \
-             DIRECTORY`, or start empty with `kubectl annotate pv {} {USED_ANNOTATION}-`",
+             DIRECTORY` or `cairn global adopt {name}`, or start empty with `kubectl annotate pv {} {USED_ANNOTATION}-`",
             volume.metadata.name
         )));
     }
-    // A name with the uid of its own claim has no backup, so its pod need not wait for an unreachable bucket.
+    // An unused name with the uid of its own claim has no backup, so its pod need not wait for an unreachable bucket.
     if volumes.iter().all(|volume| volume.bound_claim().is_some_and(|claim| claim.segment() == name)) {
         let request = RegisterNew {
             request: local_node.new_request(),
@@ -44,7 +44,9 @@ pub(super) async fn admit(api: &Api, local_node: &Client, spec: &Spec) -> anyhow
             kind: Kind::Tree,
             wait: local_node.wait_in_all(),
         };
-        local_node.send(&request).await?;
+        if let Err(error) = local_node.send(&request).await {
+            tracing::warn!(%error, name, "cannot register a new volume; its agent will check the bucket");
+        }
     }
     Ok(None)
 }

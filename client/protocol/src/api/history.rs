@@ -138,8 +138,8 @@ pub struct ReleaseHistory {
     pub wait: Duration,
 }
 
-/// Registers a name that is too new to have a history, so that its first claim need not read global storage. Does
-/// nothing if the name is registered, or if the node keeps no histories.
+/// Registers a name that should be too new to have a history. Unlike a claim, this succeeds while global storage is
+/// unreachable. Does nothing if the node keeps no histories.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterNew {
     /// The request id.
@@ -148,7 +148,7 @@ pub struct RegisterNew {
     pub name: Name,
     /// The kind of its versions.
     pub kind: Kind,
-    /// Time for which the node waits for a quorum.
+    /// Time for which the node waits. Global storage gets half of it.
     pub wait: Duration,
 }
 

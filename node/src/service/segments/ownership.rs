@@ -6,6 +6,7 @@ use cairn_client_protocol::api::agent::ReviveLease;
 use cairn_client_protocol::api::history::RegisterNew;
 use cairn_client_protocol::api::{
     ClaimRequest, Claimed, Code, Error, PinRequest, ReleaseRequest, RemoveRequest, RenewRequest, UnpinRequest,
+    WAIT_MAX,
 };
 use cairn_store::crash_point;
 use cairn_store::id::{NodeId, RequestId, SegmentId};
@@ -96,11 +97,15 @@ impl Service {
 
     pub(crate) async fn register_new(&self, request: RegisterNew) -> Result<(), Error> {
         let RegisterNew { request, name, kind, wait } = request;
-        if self.core.limits.layout.has_histories() {
-            self.core.storage.check_restored().await?;
-            self.register(request, &name, kind, self.deadline(wait)).await?;
+        let (core, deadline) = (&self.core, self.deadline(wait));
+        if !core.limits.layout.has_histories() {
+            return Ok(());
         }
-        Ok(())
+        core.storage.check_restored().await?;
+        match core.env.timeout(wait.min(WAIT_MAX) / 2, self.check_no_history(&name)).await {
+            Some(Err(error)) if error.code != Code::Unavailable => Err(error),
+            _ => self.register(request, &name, kind, deadline).await.map(drop),
+        }
     }
 
     /// Registers a name without a version, so that it can be claimed. Succeeds too if the name is already taken.

@@ -1,5 +1,13 @@
 //! A cluster continues the history of one machine, and keeps out of those that are not its own.
 
+use std::fs;
+use std::time::Duration;
+
+use cairn_client_protocol::api::Code;
+use cairn_client_protocol::api::history::RegisterNew;
+use cairn_client_requests::claim::ClaimOptions;
+use cairn_client_requests::connection::Client;
+use cairn_store::segment::Kind;
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::bucket::Bucket;
 use cairn_tests::store::{Tiered, until_healthy, until_unhealthy, url_of};
@@ -57,6 +65,27 @@ fn unrelated_state_of_the_same_name_raises_an_alarm_until_the_history_is_adopted
     assert_eq!(load(&bucket, ""), "one");
     save_in_cluster().expect(0);
     assert_eq!(load(&bucket, ""), "unrelated");
+}
+
+#[tokio::test]
+async fn new_name_is_registered_without_the_store_but_not_over_a_history() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    let cluster = cluster_on(&bucket, "history");
+    until_healthy(&cluster, "n1");
+    let client = Client::new(vec![cluster.node("n1").endpoint], Duration::from_secs(120));
+    let register = async |name: &str| {
+        let (request, wait) = (client.new_request(), client.wait_in_all());
+        client.send(&RegisterNew { request, name: name.parse().unwrap(), kind: Kind::File, wait }).await
+    };
+    assert_eq!(register("app").await.unwrap_err().code, Code::Conflict);
+
+    fs::rename(bucket.folder("store"), bucket.dir().join("away")).unwrap();
+    let claim = || ClaimOptions { create: Some(Kind::File), ..ClaimOptions::new("new".parse().unwrap()) };
+    let refused = client.with_timeout(Duration::from_secs(1)).claim(claim()).await;
+    assert_eq!(refused.unwrap_err().code, Code::Unavailable);
+    register("new").await.unwrap();
+    client.claim(claim()).await.unwrap();
 }
 
 #[test]
