@@ -24,6 +24,7 @@ case_partitioned_host() {
         expect_note $app saved
     done
     await_claim_event whole FailedOver host-2
+    await "the host is tainted" matches $DRIVER taints
     for app in whole part; do
         await "the old kubelet fails to restart the pod" exceeds 0 failed_starts 2 "${uids[$app]}"
         not runs 2 "${uids[$app]}" sh
@@ -114,7 +115,7 @@ case_load_outlasts_the_kubelet() {
     expect "the file's digest" "$(in_app app 'md5sum < /data/large')" "$digest"
 }
 
-# The kubelet lives, so the driver deletes the fenced pod. Only the taint keeps its replacement off the host.
+# The kubelet lives, so the driver deletes the fenced pod. Its replacement must stay off the host.
 case_only_cairn_is_partitioned() {
     use_chart
     start_app app 2 'every: 1s'
@@ -122,7 +123,7 @@ case_only_cairn_is_partitioned() {
     await_save app
     schedule_only_on 2
     block 2 'tcp dport 7420-7421'
-    await "the host is tainted" matches $DRIVER taints
+    await "the new pod avoids the host" matches Unschedulable field pod/app-0 .status.conditions
     schedule_anywhere
     await "the pod has moved" matches '[13]' host_of app-0
     expect_note app saved
