@@ -4,7 +4,7 @@
 # QEMU is the first process of an ordinary machine of the lab, whose bridge joins the guest to the machine's network
 # device. Commands reach the guest by SSH from that bridge, so they also work while the machine is unplugged.
 
-is_guest() { [ -e "$state/$1/disk" ]; }
+is_guest() { [ -e "$state/$1/kernel" ] && [ -e "$state/$1/disk" ]; }
 
 create_guest() {
     local home=$state/host-$1
