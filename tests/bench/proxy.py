@@ -10,26 +10,15 @@ from urllib.parse import parse_qs, unquote, urlsplit
 
 import settings
 import store
-import table
 
 
 @dataclass(frozen=True)
 class Request:
     # The monotonic time of the store's answer.
     at: float
-    operation: str
     key: str
-    # The sizes of the two bodies, in bytes.
-    uploaded: int
-    downloaded: int
+    uploaded_bytes: int
     completes_object: bool
-
-
-def operation_of(method: str, key: str, query: set[str]) -> str:
-    """Classifies a request as S3 bills it: each step of a multipart upload is a PUT."""
-    if method == "POST":
-        return "DELETE" if "delete" in query else "PUT"
-    return "LIST" if method == "GET" and not key and "location" not in query else method
 
 
 class Proxy(ThreadingHTTPServer):
@@ -43,9 +32,6 @@ class Proxy(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
         cleanup.callback(self.server_close)
         cleanup.callback(self.shutdown)
-
-    def between(self, begun: float, ended: float) -> list[Request]:
-        return [request for request in self.requests if begun <= request.at < ended]
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -67,11 +53,13 @@ class Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(length)
         if len(body) < length:
             raise ConnectionAbortedError
-        with closing(http.client.HTTPConnection(store.HOST, self.server.store_port, settings.TIMEOUT)) as connection:
+        with closing(
+            http.client.HTTPConnection(store.HOST, self.server.store_port, settings.TIMEOUT_SECONDS)
+        ) as connection:
             connection.request(self.command, self.path, body, dict(self.headers))
             response = connection.getresponse()
             answer = response.read()
-        self.record(response.status, len(body), len(answer))
+        self.record(response.status, len(body))
 
         self.send_response_only(response.status)
         for name, value in response.getheaders():
@@ -82,24 +70,12 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(answer)
 
-    def record(self, status: int, uploaded: int, downloaded: int) -> None:
+    def record(self, status: int, uploaded: int) -> None:
         url = urlsplit(self.path)
         key = unquote(url.path).removeprefix(f"/{store.BUCKET}").lstrip("/")
         query = set(parse_qs(url.query, keep_blank_values=True))
-        operation = operation_of(self.command, key, query)
-        completes = operation == "PUT" and status == 200 and query.isdisjoint({"uploads", "partNumber"})
-        self.server.requests.append(Request(time.monotonic(), operation, key, uploaded, downloaded, completes))
+        is_upload = self.command in ("PUT", "POST") and "delete" not in query
+        completes = is_upload and status == 200 and query.isdisjoint({"uploads", "partNumber"})
+        self.server.requests.append(Request(time.monotonic(), key, uploaded, completes))
 
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = forward
-
-
-def uploaded_mib(requests: list[Request]) -> float:
-    return sum(request.uploaded for request in requests) / table.MIB
-
-
-def print_traffic(traffic: list[list[Request]], minutes: float) -> None:
-    """Compares Cairn's requests with the peer's."""
-    for title, operations in (("PUT and LIST", {"PUT", "LIST"}), ("other requests", {"GET", "HEAD", "DELETE"})):
-        counts = [sum(request.operation in operations for request in requests) for requests in traffic]
-        table.compare(title, "a minute", (count / minutes for count in counts))
-    table.compare("bytes uploaded", "MiB/min", (uploaded_mib(requests) / minutes for requests in traffic))

@@ -1,4 +1,4 @@
-"""The SQLite workload. `database.py PATH KIND TPS` runs its writer.
+"""The SQLite workload. `database.py PATH` runs its writer.
 
 Each transaction replaces one random row, and stamps it with the transaction's number, counted from 1. The seeds are
 fixed, so two writers make the same changes.
@@ -16,6 +16,7 @@ from contextlib import closing
 from itertools import islice
 from pathlib import Path
 
+TRANSACTIONS_PER_SECOND = 20
 ROWS_PER_MIB = 4608
 VOCABULARY_WORDS = 2000
 WORD_LETTERS = 7
@@ -25,17 +26,13 @@ BUSY_TIMEOUT_SECONDS = 60
 STOP_FILE = Path("stop-writing")
 
 
-def values(kind: str, seed: int) -> Iterator[str | bytes]:
-    """Yields values of about 200 bytes. `kind` is text, variable-length or random."""
+def values(seed: int) -> Iterator[str]:
+    """Yields texts of about 200 bytes."""
     source = random.Random(0)
     words = ["".join(source.choices("abcdefghijklmnop", k=WORD_LETTERS)) for _ in range(VOCABULARY_WORDS)]
     source.seed(seed)
     while True:
-        if kind == "random":
-            yield source.randbytes(ROW_WORDS * (WORD_LETTERS + 1))
-        else:
-            count = source.randrange(1, 2 * ROW_WORDS) if kind == "variable-length" else ROW_WORDS
-            yield " ".join(source.choices(words, k=count))
+        yield " ".join(source.choices(words, k=ROW_WORDS))
 
 
 def stamp(transaction: int) -> str:
@@ -43,37 +40,37 @@ def stamp(transaction: int) -> str:
     return f"{transaction:08}"
 
 
-def create(path: str, kind: str, mib: int) -> None:
+def create(path: str, mib: int) -> None:
     with closing(sqlite3.connect(path)) as db:
         db.execute("CREATE TABLE items (id INTEGER PRIMARY KEY, stamp TEXT, value)")
-        rows = ((stamp(0), value) for value in islice(values(kind, seed=1), mib * ROWS_PER_MIB))
+        rows = ((stamp(0), value) for value in islice(values(seed=1), mib * ROWS_PER_MIB))
         db.executemany("INSERT INTO items (stamp, value) VALUES (?, ?)", rows)
         db.commit()
         db.execute("PRAGMA journal_mode = WAL")
 
 
-def update(db: sqlite3.Connection, path: str, kind: str, tps: int) -> None:
+def update(db: sqlite3.Connection, path: str) -> None:
     (rows,) = db.execute("SELECT max(id) FROM items").fetchone()
     ids = random.Random(2)
     begun = time.monotonic()
     with open(f"{path}.commits", "x", buffering=1) as log:
-        for transaction, value in enumerate(values(kind, seed=3), start=1):
-            if tps == 0 or STOP_FILE.exists():
+        for transaction, value in enumerate(values(seed=3), start=1):
+            if STOP_FILE.exists():
                 return
             row = (stamp(transaction), value, ids.randint(1, rows))
             db.execute("UPDATE items SET stamp = ?, value = ? WHERE id = ?", row)
             db.commit()
             print(time.monotonic(), file=log)
-            time.sleep(max(0, begun + transaction / tps - time.monotonic()))
+            time.sleep(max(0, begun + transaction / TRANSACTIONS_PER_SECOND - time.monotonic()))
 
 
-def write(path: str, kind: str, tps: int) -> None:
+def write(path: str) -> None:
     """Updates rows until STOP_FILE exists, and keeps the database open until SIGTERM."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     Path(f"{path}.pid").write_text(str(os.getpid()))
     with closing(sqlite3.connect(path, timeout=BUSY_TIMEOUT_SECONDS)) as db:
         db.execute("PRAGMA synchronous = NORMAL")
-        update(db, path, kind, tps)
+        update(db, path)
         Path(f"{path}.done").touch()
         signal.pause()
 
@@ -110,4 +107,4 @@ def check_restore(restored: str, original: str) -> None:
 
 
 if __name__ == "__main__":
-    write(sys.argv[1], sys.argv[2], int(sys.argv[3]))
+    write(sys.argv[1])

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import database
 import store
-from processes import Process
+from processes import Process, cpu_seconds, tree
 from proxy import Proxy
-from usage import Meter
+
+INTERVAL = "1s"
 
 
 class Replicator(ABC):
@@ -21,14 +22,23 @@ class Replicator(ABC):
     whole_key: re.Pattern[str]
     proxy: Proxy
     process: Process
-    meter: Meter
 
     @abstractmethod
     def restore_command(self, out: str, version: str | None = None) -> list[str]:
         """Returns the command that restores a version, by default the newest."""
 
-    def writer_command(self, kind: str, tps: int) -> list[str]:
-        return [sys.executable, database.__file__, self.path, kind, str(tps)]
+    def writer_command(self) -> list[str]:
+        return [sys.executable, database.__file__, self.path]
+
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of the tool's processes, without the writer."""
+        self.process.check_running()
+        return cpu_seconds(tree(self.process.pid, without=int(Path(f"{self.path}.pid").read_text())))
+
+    def uploaded_bytes(self, begun: float, ended: float) -> int:
+        """Sums the uploads of a period. Whole copies do not count, because one outweighs minutes of changes."""
+        requests = [request for request in self.proxy.requests if begun <= request.at < ended]
+        return sum(request.uploaded_bytes for request in requests if not self.whole_key.search(request.key))
 
     def arrivals(self) -> list[tuple[str, float]]:
         """Returns each version, in order, with the time at which the store first had it."""
@@ -45,13 +55,12 @@ class Cairn(Replicator):
     version_key = re.compile(r"/\d{10}-(\d{20})-")
     whole_key = re.compile(r"/\d{10}-\d{20}-0{20}-")
 
-    def __init__(self, cleanup: ExitStack, store_port: int, interval: int, kind: str, tps: int) -> None:
+    def __init__(self, cleanup: ExitStack, store_port: int) -> None:
         self.proxy = Proxy(cleanup, store_port)
         self._url = store.cairn_url(self.proxy.endpoint)
-        agent = ["cairn", "run", "app", "--state", self.path, "--every", f"{interval}s", "--to", self._url]
-        self.process = Process(cleanup, "cairn", [*agent, "--", *self.writer_command(kind, tps)])
+        agent = ["cairn", "run", "app", "--state", self.path, "--every", INTERVAL, "--to", self._url]
+        self.process = Process(cleanup, "cairn", [*agent, "--", *self.writer_command()])
         self.process.wait_until(Path(f"{self.path}.commits").exists)
-        self.meter = Meter(cleanup, self.process.pid, program=int(Path(f"{self.path}.pid").read_text()))
 
     def restore_command(self, out: str, version: str | None = None) -> list[str]:
         selection = ["--version", version] if version else []
@@ -63,7 +72,7 @@ class Litestream(Replicator):
     version_key = re.compile(r"/0000/[0-9a-f]{16}-([0-9a-f]{16})\.ltx$")
     whole_key = re.compile(r"/0{15}1-[0-9a-f]{16}\.ltx$")
 
-    def __init__(self, cleanup: ExitStack, store_port: int, interval: int, kind: str, tps: int) -> None:
+    def __init__(self, cleanup: ExitStack, store_port: int) -> None:
         self.proxy = Proxy(cleanup, store_port)
         replica = {
             "type": "s3",
@@ -74,15 +83,14 @@ class Litestream(Replicator):
             "force-path-style": True,
             "access-key-id": store.CREDENTIAL,
             "secret-access-key": store.CREDENTIAL,
-            "sync-interval": f"{interval}s",
+            "sync-interval": INTERVAL,
         }
         # Litestream writes one object for each monitor-interval, whatever its sync-interval is.
-        db = {"path": str(Path(self.path).resolve()), "monitor-interval": f"{interval}s", "replica": replica}
+        db = {"path": str(Path(self.path).resolve()), "monitor-interval": INTERVAL, "replica": replica}
         Path("litestream.yml").write_text(json.dumps({"dbs": [db]}))
-        writer = Process(cleanup, "writer", self.writer_command(kind, tps))
+        writer = Process(cleanup, "writer", self.writer_command())
         writer.wait_until(Path(f"{self.path}.commits").exists)
         self.process = Process(cleanup, "litestream", ["litestream", "replicate", "-config", "litestream.yml"])
-        self.meter = Meter(cleanup, self.process.pid)
 
     def restore_command(self, out: str, version: str | None = None) -> list[str]:
         selection = ["-txid", version] if version else []

@@ -11,14 +11,10 @@ from functools import cache
 
 import database
 import processes
-import settings
 from replicators import Replicator
 
-# Litestream deletes single versions after five minutes, so only the end of a longer run is sampled.
-SAMPLED_SECONDS_MAX = 240
 
-
-def median(tool: Replicator, begun: float, ended: float) -> float:
+def median(tool: Replicator, begun: float, ended: float, samples: int) -> float:
     """Returns the median lag in seconds, over all commits of the sampled uploads."""
 
     @cache
@@ -29,9 +25,8 @@ def median(tool: Replicator, begun: float, ended: float) -> float:
 
     commits = database.commit_times(tool.path)
     arrivals = tool.arrivals()
-    earliest = max(begun, ended - SAMPLED_SECONDS_MAX)
-    candidates = [index for index, (_, at) in enumerate(arrivals) if index > 0 and earliest <= at < ended]
-    count = min(settings.LAG_SAMPLES, len(candidates))
+    candidates = [index for index, (_, at) in enumerate(arrivals) if index > 0 and begun <= at < ended]
+    count = min(samples, len(candidates))
     lags: list[float] = []
     for sample in range(count):
         index = candidates[sample * len(candidates) // count]
@@ -39,5 +34,5 @@ def median(tool: Replicator, begun: float, ended: float) -> float:
         version, arrived = arrivals[index]
         lags += [arrived - at for at in commits[last_transaction(previous) : last_transaction(version)]]
     if not lags:
-        raise RuntimeError(f"{tool.process.name} uploaded no commit in {ended - earliest:.0f} s: raise DURATION")
+        raise RuntimeError(f"{tool.process.name} uploaded no commit in {ended - begun:.0f} s")
     return statistics.median(lags)
