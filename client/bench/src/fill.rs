@@ -1,4 +1,4 @@
-//! `cairn bench fill`: saves many tiny segments and leaves them in the cluster, for `tests/apps-bench.sh`.
+//! `cairn bench fill`: saves many tiny segments and leaves them in the cluster, for `tests/bench/run`.
 
 use std::time::Instant;
 
