@@ -10,7 +10,7 @@ from pathlib import Path
 import database
 import lag
 import store
-from processes import output
+from processes import cpu_seconds, memory_mib, output
 from replicators import Cairn, Litestream
 from results import Result
 from settings import MIB, Scale
@@ -43,12 +43,14 @@ def sqlite(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     time.sleep(scale.bucket_warmup_seconds)
     avoid_compaction(scale.bucket_seconds)
 
-    cpu_before = {tool: tool.cpu_seconds() for tool in tools}
+    cpu_before = {tool: cpu_seconds(tool.pids()) for tool in tools}
     begun = time.monotonic()
     time.sleep(scale.bucket_seconds)
     ended = time.monotonic()
     minutes = (ended - begun) / 60
-    yield compare("CPU time", "s/min", [(tool.cpu_seconds() - cpu_before[tool]) / minutes for tool in tools])
+    yield compare("CPU time", "s/min", [(cpu_seconds(tool.pids()) - cpu_before[tool]) / minutes for tool in tools])
+    yield compare("memory", "MiB", [memory_mib(tool.pids()) for tool in tools])
+    yield compare("PUT and LIST", "/min", [tool.puts_and_lists(begun, ended) / minutes for tool in tools])
     yield compare("uploaded changes", "MiB/min", [tool.uploaded_bytes(begun, ended) / MIB / minutes for tool in tools])
 
     database.STOP_FILE.touch()

@@ -43,6 +43,12 @@ def tree(pid: int, without: int | None = None) -> list[int]:
     return [pid, *(descendant for child in children for descendant in tree(int(child), without))]
 
 
+def memory_mib(pids: list[int]) -> float:
+    """Returns the proportional set size, which divides each shared page among its processes."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
+
+
 def cpu_seconds(pids: list[int]) -> float:
     """Returns the user and system time of processes and of their reaped children."""
     ticks = 0

@@ -19,6 +19,8 @@ class Request:
     key: str
     uploaded_bytes: int
     completes_object: bool
+    # Whether S3 bills the request at its higher price.
+    is_put_or_list: bool
 
 
 class Proxy(ThreadingHTTPServer):
@@ -76,6 +78,7 @@ class Handler(BaseHTTPRequestHandler):
         query = set(parse_qs(url.query, keep_blank_values=True))
         is_upload = self.command in ("PUT", "POST") and "delete" not in query
         completes = is_upload and status == 200 and query.isdisjoint({"uploads", "partNumber"})
-        self.server.requests.append(Request(time.monotonic(), key, uploaded, completes))
+        is_list = self.command == "GET" and not key and "location" not in query
+        self.server.requests.append(Request(time.monotonic(), key, uploaded, completes, is_upload or is_list))
 
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = forward

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import database
 import store
-from processes import Process, cpu_seconds, tree
+from processes import Process, tree
 from proxy import Proxy
 
 INTERVAL = "1s"
@@ -30,10 +30,13 @@ class Replicator(ABC):
     def writer_command(self) -> list[str]:
         return [sys.executable, database.__file__, self.path]
 
-    def cpu_seconds(self) -> float:
-        """Returns the CPU time of the tool's processes, without the writer."""
+    def pids(self) -> list[int]:
+        """Returns the tool's processes, without the writer."""
         self.process.check_running()
-        return cpu_seconds(tree(self.process.pid, without=int(Path(f"{self.path}.pid").read_text())))
+        return list(tree(self.process.pid, without=int(Path(f"{self.path}.pid").read_text())))
+
+    def puts_and_lists(self, begun: float, ended: float) -> int:
+        return sum(request.is_put_or_list for request in self.proxy.requests if begun <= request.at < ended)
 
     def uploaded_bytes(self, begun: float, ended: float) -> int:
         """Sums the uploads of a period. Whole copies do not count, because one outweighs minutes of changes."""
