@@ -78,7 +78,7 @@ def pgbench(seconds: int, clients: int = CLIENTS, port: int = PORT) -> float:
 def warm_up(scale: Scale, port: int = PORT) -> None:
     """Plays a round that does not count, because the first change of each page logs the whole page."""
     output(["sync", "--file-system", "."])
-    pgbench(scale.pgbench_seconds, port=port)
+    pgbench(scale.pgbench_seconds // 2, port=port)
 
 
 def start_replicated_peer(cleanup: ExitStack, data: str) -> None:
@@ -103,7 +103,7 @@ def sync(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
         warm_up(scale, port)
     for clients, label in ((CLIENTS, f"{CLIENTS} clients"), (1, "1 client")):
         rates: dict[int, list[float]] = {PORT: [], PEER_PORT: []}
-        for port in [PORT, PEER_PORT] * scale.rounds:
+        for port in [PORT, PEER_PORT] * scale.slow_rounds:
             time.sleep(SETTLE_SECONDS)
             rates[port].append(pgbench(scale.pgbench_seconds, clients, port))
         title = f"pgbench under `--sync`, {label}"
@@ -127,7 +127,7 @@ def cuts(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
 
 def round_from_copy(data: Path, scale: Scale, capture: str | None) -> tuple[float, list[float]]:
     """Returns the transactions per second and the pauses of a new server. Without `capture`, it has no agent."""
-    seconds = 2 * scale.pgbench_seconds
+    seconds = scale.pgbench_seconds
     with workspace() as cleanup:
         prepare_workspace()
         output(["cp", "-a", str(data), "state"])

@@ -10,13 +10,13 @@ TIMEOUT_SECONDS = 600
 @dataclass(frozen=True)
 class Scale:
     rounds: int = 5
-    # Rounds of the workloads that need a new state in each round.
+    # Rounds of the workloads whose rounds are long, or need a new state.
     slow_rounds: int = 3
     round_seconds: int = 2
     file_mib: int = 1024
     # One unit takes 15 MiB.
     pgbench_scale: int = 8
-    pgbench_seconds: int = 3
+    pgbench_seconds: int = 8
     sqlite_mib: int = 64
     # Litestream uploads its first whole copy again within 30 s.
     bucket_warmup_seconds: int = 40
@@ -42,7 +42,7 @@ QUICK = Scale(
     round_seconds=1,
     file_mib=16,
     pgbench_scale=1,
-    pgbench_seconds=2,
+    pgbench_seconds=4,
     sqlite_mib=2,
     bucket_warmup_seconds=1,
     bucket_seconds=5,
