@@ -40,8 +40,9 @@ def write(run: Run, workloads: list[str]) -> None:
         table(["Workload", "Measurement", "Cairn", "Peer", "Better is"], compared),
         table(["Workload", "Measurement without a peer", "Cairn"], [row for row in rows if row not in compared]),
     ]
+    headlines = [run.results[name][0] for name in workloads if run.results[name][0].peer]
     before, after = surroundings()
-    PAGE.with_suffix(".svg").write_text("\n".join(chart([result for _, result in compared])) + "\n")
+    PAGE.with_suffix(".svg").write_text("\n".join(chart(headlines)) + "\n")
     PAGE.write_text(before + "\n\n".join([BEGIN, *blocks, END]) + after)
 
 
