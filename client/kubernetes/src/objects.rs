@@ -80,6 +80,7 @@ pub(super) struct Metadata {
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) finalizers: Vec<String>,
     pub(super) owner_references: Vec<Owner>,
+    creation_timestamp: Option<String>,
     deletion_timestamp: Option<String>,
     /// Whether a claim was written with a source. The API server silently drops one that it does not support.
     #[serde(rename = "managedFields", deserialize_with = "has_source")]
@@ -110,6 +111,10 @@ impl Metadata {
     /// Returns the number in an annotation, or 0.
     pub(super) fn counter(&self, key: &str) -> u64 {
         self.annotation(key).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
+    pub(super) fn created(&self) -> Option<SystemTime> {
+        humantime::parse_rfc3339(self.creation_timestamp.as_ref()?).ok()
     }
 
     pub(super) fn is_terminating(&self) -> bool {

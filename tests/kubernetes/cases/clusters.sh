@@ -83,6 +83,17 @@ case_postgres_loses_its_cluster() {
     stop_app brief
     quietly k delete pvc brief
     await "the history is deleted" matches 'has no version' history_or_error "$name"
+
+    # After a restore of etcd, a volume may look unused although only the bucket has its data.
+    await_upload plain
+    stop_app plain
+    stop_bucket
+    quietly cairn rm "$(name_of plain)" --yes
+    quietly kubectl annotate pv "$(field pvc/plain .spec.volumeName)" "$DRIVER/used-"
+    quietly k delete events --all
+    app plain plain
+    await_claim_event plain Waiting 'cannot reach its global storage'
+    expect "the pod" "$(field pod/plain-0 .status.phase)" Pending
 }
 
 # `sync` needs a second host.

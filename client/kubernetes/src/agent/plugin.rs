@@ -213,6 +213,8 @@ impl Plugin {
             Topic::Started => text = "pods can use the volume".into(),
             Topic::Ending => text = "the volume is leaving this host".into(),
             Topic::Ended => return None,
+            // No pod writes before version 1, so an earlier owner without a version has left no state behind.
+            Topic::Claimed if note.version.is_none() && text.starts_with("warning") => return None,
             Topic::Waiting => self.warn(Reason::Waiting, text.clone()),
             Topic::SaveFailed => self.warn(Reason::SaveFailed, text.clone()),
             Topic::Lost => self.warn(Reason::LeaseLost, text.clone()),

@@ -46,7 +46,7 @@ async fn trouble(context: &Context<'_>, volume: &Volume, claim: &ObjectRef) -> O
         Ok(HistoryStatus { is_superseded: true, .. }) => "another cluster has taken its history".into(),
         Ok(HistoryStatus { lag, .. }) if lag >= LAG_MAX => format!("its uploads are over {LAG_MAX:?} late"),
         Err(error) if error.code == Code::Invalid => error.to_string(),
-        // A new volume has no segment, and a lost quorum has its own event.
+        // A new volume may have no segment, and a lost quorum has its own event.
         _ => return None,
     };
     Some(format!("the bucket does not follow {name}: {why}; run `cairn cluster health` and `cairn global status`"))

@@ -1,6 +1,6 @@
 //! Creates a PersistentVolume for each claim of a Cairn class.
 //!
-//! A claim with data binds only once its segment has that data. An empty volume is registered when a pod first uses it.
+//! A claim with data binds only once its segment has that data. An empty volume is first saved when a pod uses it.
 //! `source` finds the data of a `dataSource`, and `backup` that of an earlier claim.
 
 mod backup;
@@ -67,6 +67,9 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
         let message = format!("created {volume} whose name in Cairn is {name}");
         context.kube.on_claim(&reference, Event::normal("ProvisioningSucceeded", message));
         warn_if_too_large(context, claim).await;
+        if !moves_data && let Err(error) = backup::waive(context, claim, &name).await {
+            tracing::warn!(%error, %name, "cannot register a new volume; its first pod needs the bucket");
+        }
     }
     Ok(())
 }

@@ -3,9 +3,6 @@
 //! A name without a version is either new or lost, for example after `cairn rm`. Cairn cannot distinguish the two, so the
 //! PersistentVolume is annotated after version 1 is saved, and before a pod can write.
 
-use cairn_client_protocol::api::history::RegisterNew;
-use cairn_client_requests::connection::Client;
-use cairn_store::segment::Kind;
 use serde_json::json;
 
 use crate::agent::directory::Pod;
@@ -18,8 +15,8 @@ use crate::objects::Volume;
 /// Attempts to annotate a volume. The host adds its name at about the same time.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Prepares a volume without a version to start empty, or returns the reason why it must not.
-pub(super) async fn admit(api: &Api, local_node: &Client, spec: &Spec) -> anyhow::Result<Option<String>> {
+/// Returns the reason why a volume without a version must not start empty.
+pub(super) async fn obstacle(api: &Api, spec: &Spec) -> anyhow::Result<Option<String>> {
     let name = spec.name.as_str();
     if !spec.parameters.may_create {
         return Ok(Some(format!(
@@ -35,18 +32,6 @@ pub(super) async fn admit(api: &Api, local_node: &Client, spec: &Spec) -> anyhow
              DIRECTORY` or `cairn global adopt {name}`, or start empty with `kubectl annotate pv {} {USED_ANNOTATION}-`",
             volume.metadata.name
         )));
-    }
-    // An unused name with the uid of its own claim has no backup, so its pod need not wait for an unreachable bucket.
-    if volumes.iter().all(|volume| volume.bound_claim().is_some_and(|claim| claim.segment() == name)) {
-        let request = RegisterNew {
-            request: local_node.new_request(),
-            name: spec.name.clone(),
-            kind: Kind::Tree,
-            wait: local_node.wait_in_all(),
-        };
-        if let Err(error) = local_node.send(&request).await {
-            tracing::warn!(%error, name, "cannot register a new volume; its agent will check the bucket");
-        }
     }
     Ok(None)
 }

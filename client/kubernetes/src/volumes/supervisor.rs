@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client_agent::driver::REQUEST_MAX;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_requests::connection::Client;
 use cairn_store::name::Name;
@@ -167,8 +166,7 @@ impl Supervisor {
         }
         let mut code = self.run_agent(backoff, if is_abandoned { Mode::Discard } else { Mode::Continue }).await?;
         if code == Some(EXIT_NO_STATE.into()) {
-            let local_node = self.shared.local_node(REQUEST_MAX);
-            match first_use::admit(self.shared.kube.api(), &local_node, &self.spec).await.map_err(io::Error::other)? {
+            match first_use::obstacle(self.shared.kube.api(), &self.spec).await.map_err(io::Error::other)? {
                 Some(text) => self.report(Reason::StateMissing, text),
                 None => code = self.run_agent(backoff, Mode::Create).await?,
             }

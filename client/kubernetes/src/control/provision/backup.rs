@@ -1,19 +1,22 @@
 //! Lets a claim continue the data of an earlier claim of the same name, from this cluster or from the bucket.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use cairn_client_protocol::api::history::TakeOptions;
+use cairn_client_protocol::api::history::{RegisterNew, TakeOptions};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
+use cairn_store::segment::Kind;
 
 use crate::agent::spec::Restore;
 use crate::control::context::Context;
 use crate::names;
-use crate::objects::ObjectRef;
+use crate::objects::{Claim, ObjectRef};
 
 /// Time for which one attempt retries an unreachable bucket.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(15);
+/// Age up to which a claim is known to have no history. An older one may be unbound only because etcd was restored.
+const NEW_CLAIM_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// Returns the claim's name, and the origin of its data. That is `None` only if the bucket has replied that it has none.
 pub(super) async fn restore(
@@ -30,6 +33,23 @@ pub(super) async fn restore(
     }
     let head = context.cairn.show(&name).await?.summary.head;
     Ok((name, head.map(|head| format!("version {head} of an earlier claim"))))
+}
+
+/// Registers the name of a new claim, so that its first pod need not ask the bucket for a history.
+///
+/// The registration lapses after an hour without a version. Without it, that pod only waits for the bucket.
+pub(super) async fn waive(context: &Context<'_>, claim: &Claim, name: &Name) -> Result<(), Error> {
+    if claim.metadata.created().is_none_or(|created| created + NEW_CLAIM_AGE_MAX < SystemTime::now()) {
+        return Ok(());
+    }
+    let cairn = context.cairn.with_timeout(BUCKET_TIMEOUT);
+    let request = cairn.new_request();
+    cairn.send(&RegisterNew { request, name: name.clone(), kind: Kind::Tree, wait: cairn.wait_in_all() }).await?;
+    // An owner would pass for the volume's former host. An agent that has come first has a lease, or raises the epoch.
+    match context.find(name).await?.filter(|segment| segment.lease.is_none() && segment.versions.is_empty()) {
+        Some(unused) => cairn.release(cairn.new_request(), name, unused.summary.epoch).await,
+        None => Ok(()),
+    }
 }
 
 async fn check_unbound(context: &Context<'_>, claim: &ObjectRef, name: &Name) -> Result<(), Report> {
