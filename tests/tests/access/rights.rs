@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use cairn_client_protocol::api::history::RegisterNew;
 use cairn_client_protocol::status_file::StatusFile;
 use cairn_client_protocol::wire::{BackupAnswer, PullAnswer};
 use cairn_store::access::Right;
+use cairn_store::segment::Kind;
 use cairn_tests::follower::Follower;
 use cairn_tests::wait::until;
 use cairn_tests::{Run, files};
@@ -120,6 +122,21 @@ fn each_command_on_the_cluster_needs_its_right() {
     let joined = Run::of(without.equip(&mut machine.cairnd_command(&format!("join --seed {n1}"))));
     assert_denied(&joined, &lacks(Right::Join));
     assert_eq!(operate(&cluster, "cluster status").expect(0).json()["nodes"], 3);
+}
+
+#[test]
+fn key_that_may_save_and_remove_can_neither_bypass_nor_purge_a_history() {
+    let cluster = CLUSTER.get();
+    let user = User::issued(operate(&cluster, "key new without-histories --may watch,save,rm"));
+    let client = user.client(&cluster.node("n1").endpoint);
+    let name = "rights/history".parse().unwrap();
+    let register = RegisterNew { request: client.new_request(), name, kind: Kind::File, wait: client.wait_in_all() };
+    block_on(async {
+        let error = client.send(&register).await.unwrap_err();
+        assert!(error.message.contains(&lacks(Right::Claim)), "{error}");
+        let error = client.purge_history(&register.name, false).await.unwrap_err();
+        assert!(error.message.contains(&lacks(Right::Operate)), "{error}");
+    });
 }
 
 #[test]
