@@ -39,7 +39,7 @@ contents:
   - { src: man/*, dst: /usr/share/man/man1/ }
   - { src: deploy/package/cairn-setup.8.gz, dst: /usr/share/man/man8/ }
   - { dst: /usr/share/doc/cairn, type: dir }
-  - { src: docs/*.md, dst: /usr/share/doc/cairn/ }
+  - { src: docs/*, dst: /usr/share/doc/cairn/ }
   - { src: CHANGELOG.md, dst: /usr/share/doc/cairn/ }
   - { src: LICENSE, dst: /usr/share/doc/cairn/copyright, packager: deb }
   - { dst: /usr/share/licenses/cairn, type: dir, packager: rpm }
