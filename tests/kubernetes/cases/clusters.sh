@@ -94,6 +94,11 @@ case_postgres_loses_its_cluster() {
     app plain plain
     await_claim_event plain Waiting 'cannot reach its global storage'
     expect "the pod" "$(field pod/plain-0 .status.phase)" Pending
+    clone_claim twin brief plain
+    app twin twin
+    await_claim_event twin ProvisioningFailed 'may have a backup'
+    start_bucket
+    for name in twin plain; do expect_note $name seed; done
 }
 
 # `sync` needs a second host.

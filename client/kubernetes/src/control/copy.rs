@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use cairn_client_protocol::api::file::Base;
+use cairn_client_protocol::api::history::TakeOptions;
 use cairn_client_protocol::api::{Error, NodeState, VersionDetail};
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{self, InMemory, SaveOptions};
@@ -72,13 +73,24 @@ pub(super) async fn once(
         Source::Volume(volume) => {
             let name = names::parse(volume.segment().unwrap_or_default())?;
             let is_new = !volume.is_used() && volume.parameters().is_some_and(|parameters| parameters.may_create);
-            if is_new && context.find(&name).await?.is_none_or(|segment| segment.summary.head.is_none()) {
+            if is_new && !has_data(context, &name).await? {
                 return save_empty(context.cairn, options).await;
             }
             await_fresh_save(context, &volume.metadata.uid, &name).await?;
             copy_newest(context, name, options).await
         }
     }
+}
+
+/// Returns whether a volume that looks unused has a version. After a restore of etcd, only the bucket may have it.
+async fn has_data(context: &Context<'_>, name: &Name) -> Result<bool, Error> {
+    if let Some(segment) = context.find(name).await? {
+        return Ok(segment.summary.head.is_some());
+    }
+    let options = TakeOptions { only_import: true, ..TakeOptions::default() };
+    let imported = context.cairn.take_history(name, options, None, drop).await;
+    imported.map_err(|error| Error { message: format!("the source may have a backup: {error}"), ..error })?;
+    Ok(context.find(name).await?.is_some_and(|segment| segment.summary.head.is_some()))
 }
 
 /// Waits until the newest version has all earlier writes.
