@@ -146,7 +146,9 @@ def round_from_copy(data: Path, scale: Scale, capture: str | None) -> tuple[floa
         earlier = len(agent.pauses_ms())
         rate = pgbench(seconds)
         pauses_ms = agent.pauses_ms()[earlier:]
-        print(f"{capture}: {len(pauses_ms)} cuts in {seconds} s, {len(agent.events('save_failed'))} failed saves")
+        print(f"{capture}: {len(pauses_ms)} cuts in {seconds} s")
+        if failures := agent.events("save_failed"):
+            raise RuntimeError(f"a save has failed, which would raise the rate: {failures[0]}")
         agent.stop()
         cluster.check_saved("db", "state")
     return rate, pauses_ms
