@@ -46,6 +46,8 @@ deb_installs_without_systemd() {
     cairnd config check | grep /etc/cairn/cairnd.toml
     exits 4 cairnd up |& grep cairn-setup
     grep 'Apache License' /usr/share/doc/cairn/copyright
+    grep -F '](takeover.svg)' /usr/share/doc/cairn/README.md
+    test -s /usr/share/doc/cairn/takeover.svg
     exits 1 cairn-setup init |& grep 'systemd is not running'
 }
 

@@ -40,7 +40,7 @@ contents:
   - { src: deploy/package/cairn-setup.8.gz, dst: /usr/share/man/man8/ }
   - { dst: /usr/share/doc/cairn, type: dir }
   - { src: docs/*, dst: /usr/share/doc/cairn/ }
-  - { src: CHANGELOG.md, dst: /usr/share/doc/cairn/ }
+  - { src: flat/*.md, dst: /usr/share/doc/cairn/ }
   - { src: LICENSE, dst: /usr/share/doc/cairn/copyright, packager: deb }
   - { dst: /usr/share/licenses/cairn, type: dir, packager: rpm }
   - { src: LICENSE, dst: /usr/share/licenses/cairn/LICENSE, type: license, packager: rpm }
