@@ -229,8 +229,7 @@ async fn clear(dir: &VolumeDir, state: &StatePath, plugin: &Plugin) -> Result<()
         return cached.map_err(Report::io("cannot delete the volume's local files"));
     }
     if let Some(aside) = replaced::keep_aside(state.path()).map_err(Fault::from)? {
-        let text =
-            format!("this host's files may have changes that no version has: moved them to {}", aside.display());
+        let text = format!("this host's files may have unsaved changes: moved them to {}", aside.display());
         plugin.warn(Reason::StateSetAside, text);
     }
     Ok(())

@@ -63,8 +63,8 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
     let (name, origin) = fill(context, claim, class, &parameters).await?;
     // If the claim was deleted meanwhile, the reclaim of this volume deletes its data.
     if context.api.create::<Volume>("", &volume_for(claim, class, &name, origin.is_none())).await? {
-        let volume = origin.map_or("an empty volume".into(), |origin| format!("a volume from {origin},"));
-        let message = format!("created {volume} whose name in Cairn is {name}");
+        let content = origin.map_or("it is empty".into(), |origin| format!("its data comes from {origin}"));
+        let message = format!("created a volume whose name in Cairn is {name}; {content}");
         context.kube.on_claim(&reference, Event::normal("ProvisioningSucceeded", message));
         warn_if_too_large(context, claim).await;
         if !moves_data && let Err(error) = backup::waive(context, claim, &name).await {
