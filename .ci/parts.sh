@@ -155,11 +155,13 @@ part http 'the status page in a browser, Prometheus, and a load balancer' \
     "node/src/service node/src/support client/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \
     'external::page:: external::primary:: external::prometheus::'
 
-part benchmarks 'a short run of each benchmark' 'client/bench tests/bench tests/need.sh tests/tests/scale/bench' 'scale::bench::'
+part benchmarks 'a short run of each benchmark' \
+    'client/bench client/python/src tests/bench tests/need.sh tests/tests/scale/bench' 'scale::bench::'
 part_benchmarks() {
     need_mounts
     want litestream litestream
-    command -v litestream > /dev/null && command -v weed > /dev/null || return 77
+    want torchrun pytorch-cpu
+    hash litestream torchrun weed || return 77
     build cairn cairnd
     tests/bench/run "$programs" --quick
 }

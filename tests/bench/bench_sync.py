@@ -51,7 +51,7 @@ def takeover(_: ExitStack, scale: Scale) -> Iterator[Result]:
 
 
 def lose_leader(scale: Scale) -> float:
-    """Kills the leader with its busy writer, and returns the seconds of the takeover that `cairn apps` reports."""
+    """Kills the leader with its busy writer, and returns the seconds until the standby has started its program."""
     with workspace() as cleanup:
         cluster = Cluster(cleanup)
         leader = cluster.leader()
@@ -61,9 +61,9 @@ def lose_leader(scale: Scale) -> float:
         standby.wait_for("applied")
         os.kill(owner.pid, signal.SIGUSR2)
         time.sleep(scale.round_seconds)
+        killed = time.monotonic()
         cluster.kill(leader, owner)
         standby.wait_for("started")
-        cluster.repeat("apps", until=lambda report: report["apps"][0]["takeover"])
-        length_ms: int = cluster.cairn("apps")["apps"][0]["takeover"]["length_ms"]
+        seconds = time.monotonic() - killed
         standby.stop()
-    return length_ms / 1000
+    return seconds

@@ -40,4 +40,7 @@ def versions() -> list[str]:
         for name, command in VERSION_COMMANDS.items()
         if shutil.which(command[0])
     ]
+    if torchrun := shutil.which("torchrun"):
+        python = Path(torchrun).with_name("python3")
+        peers.append("PyTorch " + output([str(python), "-c", "import torch; print(torch.__version__)"]))
     return [output(["cairn", "--version"]), *peers, f"SQLite {sqlite3.sqlite_version}"]

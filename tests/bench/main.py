@@ -1,7 +1,7 @@
 """Runs the workloads, each in a temporary directory of its own.
 
 Each module `bench_*` holds a family of workloads. A workload yields results, and raises an exception if a check fails.
-`dev_cluster` and `processes` start the programs, and `writers` and `database` are the applications that Cairn saves.
+`dev_cluster` and `processes` start the programs. Cairn saves the applications `writers`, `database` and `ranks`.
 `store`, `proxy`, `replicators` and `lag` serve the workload `bucket`. `page` renders the results.
 """
 
@@ -23,6 +23,7 @@ import bench_nodes
 import bench_postgres
 import bench_saves
 import bench_sync
+import bench_torch
 import machine
 import page
 from processes import output, workspace
@@ -40,6 +41,7 @@ DEFAULT: dict[str, Workload] = {
     "postgres-sync": bench_postgres.sync,
     "postgres-cuts": bench_postgres.cuts,
     "bucket": bench_bucket.sqlite,
+    "torch": bench_torch.checkpoints,
     "takeover": bench_sync.takeover,
     "nodes": bench_nodes.nodes,
     "scrape": bench_nodes.scrape,

@@ -24,6 +24,7 @@ class Scale:
     bucket_seconds: int = 60
     # Uploads of each tool from which the lag is computed. Each takes two restores.
     lag_samples: int = 10
+    rank_mib: int = 128
     cluster_sizes: tuple[int, ...] = (10, 30, 100)
     # A multiple of the applications' interval of 10 s.
     cluster_seconds: int = 20
@@ -47,6 +48,7 @@ QUICK = Scale(
     bucket_warmup_seconds=1,
     bucket_seconds=5,
     lag_samples=2,
+    rank_mib=8,
     cluster_sizes=(4,),
     cluster_seconds=5,
     names=200,

@@ -96,11 +96,3 @@ def test_torch_code_of_the_manual_saves_and_resumes(nodes, client):
     head = client.show("train/llm").head
     assert run(nodes[2:], "-c", code) == ["resuming after step 30\n"]
     assert client.show("train/llm").head > head
-
-
-def test_benchmark_prints_its_figures(nodes):
-    line = [sys.executable, EXAMPLES / "benchmark.py", "--mebibytes=8", "--runs=1"]
-    with started(line, environment(nodes[0])) as benchmark:
-        output = output_of(benchmark)
-    assert output.count(" ms ") == 16
-    assert "sent with 99 % frozen: at most 1." in output
