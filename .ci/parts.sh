@@ -29,11 +29,9 @@ seconds() {
 }
 fresh_seed() { echo $(($(od -An -N4 -tu4 /dev/urandom))); }
 # `build PROGRAM…` uses the features of `cargo test --workspace`, so that nothing is built twice.
-build() { build_in optimised "$@"; }
-build_in() {
-    local names=("${@:2}")
-    cargo build --quiet --locked --workspace --profile "$1" --features cairn-sim/crash-points "${names[@]/#/--bin=}"
-}
+build() { cargo build --quiet --locked --workspace --profile optimised --features cairn-sim/crash-points "${@/#/--bin=}"; }
+# Builds both programs with the optimisation and the features that users get.
+build_release() { cargo build --quiet --release --locked --bins -p cairn-node -p cairn-client --features cairn-client/kubernetes; }
 simulate() {
     build cairn-sim
     "$programs/cairn-sim" run --seeds "$1"
@@ -156,7 +154,7 @@ part http 'the status page in a browser, Prometheus, and a load balancer' \
     'external::page:: external::primary:: external::prometheus::'
 
 part benchmarks 'a short run of each benchmark' \
-    'client/bench client/python/src tests/bench tests/need.sh tests/tests/scale/bench' 'scale::bench::'
+    'client/bench client/python/src tests/bench tests/kubernetes/cases/speed tests/need.sh tests/tests/scale/bench' 'scale::bench::'
 part_benchmarks() {
     need_mounts
     want litestream litestream
@@ -227,10 +225,10 @@ part_cgroup-v2() {
     tests/kubernetes/run --guest "$programs" "$@"
 }
 
-part lab '[CASE…] every case in that cluster, with optimised programs' ''
+part lab '[CASE…] every case in that cluster, with release programs' ''
 part_lab() {
     need_all_programs
-    cargo build --quiet --release --locked --bins -p cairn-node -p cairn-client --features cairn-client/kubernetes
+    build_release
     tests/kubernetes/run "$CARGO_TARGET_DIR/release" "$@"
 }
 
@@ -246,7 +244,7 @@ part torch '[ARGUMENT…] the newest and the oldest PyTorch, and a training job 
 part_torch() {
     want torchrun pytorch-cpu
     command -v torchrun > /dev/null || return 77
-    build_in release cairn cairnd
+    build_release
     local programs=$CARGO_TARGET_DIR/release tools=$CARGO_TARGET_DIR/torch
     "$(dirname "$(command -v torchrun)")/python" -m venv --system-site-packages "$tools"
     "$tools/bin/pip" install --quiet pytest transformers accelerate lightning pandas pyarrow
