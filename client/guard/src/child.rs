@@ -15,7 +15,7 @@ use tokio::process::Command;
 use tokio::sync::watch;
 
 use super::descendants;
-use super::link::GuardLink;
+use super::link::{GuardLink, MISSED_DEADLINE};
 use super::messages::AgentMessage;
 use super::pauser::{CurrentPauser, Guarded};
 use crate::address::Address;
@@ -64,6 +64,8 @@ pub struct GuardedChild {
     slice: Option<Slice>,
     /// The reason why this process had to kill the command in place of the guard.
     guard_failure: Option<&'static str>,
+    /// The result of that kill, until it is reported.
+    unreported: Option<Ended>,
 }
 
 impl GuardedChild {
@@ -105,6 +107,7 @@ impl GuardedChild {
             has_mount: program.mount.is_some(),
             slice: program.slice.clone(),
             guard_failure: None,
+            unreported: None,
         })
     }
 
@@ -122,6 +125,9 @@ impl GuardedChild {
 
 impl GuardedCommand for GuardedChild {
     async fn next(&mut self) -> GuardMessage {
+        if let Some(ended) = self.unreported.take() {
+            return GuardMessage::Ended(ended);
+        }
         let failure = match self.link.next().await {
             Ok(message @ GuardMessage::Started { pid }) => {
                 self.main = Pid::from_raw(pid);
@@ -130,9 +136,15 @@ impl GuardedCommand for GuardedChild {
             Ok(message) => return message,
             Err(failure) => failure,
         };
-        self.guard_failure.get_or_insert(failure);
+        let failure = *self.guard_failure.get_or_insert(failure);
         // The guard died or hangs. Its death kills the command, but not the command's descendants.
-        GuardMessage::Ended(self.destroy().await)
+        let ended = self.destroy().await;
+        if failure != MISSED_DEADLINE {
+            return GuardMessage::Ended(ended);
+        }
+        // The guard's own report is missing. Without it, the kill would count as a crash of the command.
+        self.unreported = Some(ended);
+        GuardMessage::Stopping
     }
 
     async fn signal(&self, number: i32) {

@@ -25,6 +25,8 @@ use super::pauser::{CurrentPauser, Guarded, Pauser};
 const REPORTS_MAX: usize = 16;
 /// Time in which an agent that was suspended past its deadline still finds the guard's earlier reports.
 const LAST_REPORT_WAIT: Duration = Duration::from_millis(5);
+/// The failure of a guard that still runs, but has not stopped the command in time.
+pub(super) const MISSED_DEADLINE: &str = "the guard process missed the deadline of the lease";
 
 /// A running guard. Dropping this closes its socket.
 pub struct GuardLink {
@@ -120,7 +122,7 @@ async fn sort(
             }
             () = sleep(LAST_REPORT_WAIT), if is_late => {
                 is_late = false;
-                drop(about_command.send(Err("the guard process missed the deadline of the lease")).await);
+                drop(about_command.send(Err(MISSED_DEADLINE)).await);
                 continue;
             }
         };

@@ -213,6 +213,7 @@ fn suspended_guard_does_not_keep_the_command_alive() {
     agent.signal(Signal::TERM);
     let ended = agent.end().expect(5);
     assert!(ended.stderr.contains("the guard process missed the deadline"), "{ended:?}");
+    assert!(!ended.stderr.contains("restarting in"), "the kill is no crash: {ended:?}");
 }
 
 #[test]
