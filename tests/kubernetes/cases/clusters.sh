@@ -17,7 +17,7 @@ apply_shop() {
 }
 
 case_postgres_loses_its_cluster() {
-    local saved name began HOSTS=("${HOSTS[@]}")
+    local saved name began late late_since HOSTS=("${HOSTS[@]}")
     create_bucket
     trap 'stop_clients; stop_bucket; rm -r "$bucket"' EXIT
     new_cluster
@@ -49,6 +49,9 @@ case_postgres_loses_its_cluster() {
     expect "the database" "$(field pod/cuts-0 .status.phase)" Pending
     # This claim cannot have a backup, so it does not wait.
     expect_no_note plain
+    # Its class is missing, so this clone stays unbound until the end.
+    clone_claim late late plain
+    late_since=$(now)
     start_bucket
     began=$(now)
     start_clients cuts
@@ -84,11 +87,15 @@ case_postgres_loses_its_cluster() {
     quietly k delete pvc brief
     await "the history is deleted" matches 'has no version' history_or_error "$name"
 
-    # After a restore of etcd, a volume may look unused although only the bucket has its data.
+    # After a restore of etcd, a volume may look unused, or a claim unbound, although only the bucket has its data.
+    late=kubernetes/shop/late/$(field pvc/late .metadata.uid | cut -c -8)
+    install -D /dev/stdin "$state/late/note" <<< own
+    quietly cairn save "$late" "$state/late"
+    await "the bucket has $late" prints 1 uploaded "$late"
     await_upload plain
     stop_app plain
     stop_bucket
-    quietly cairn rm "$(name_of plain)" --yes
+    for name in "$(name_of plain)" "$late"; do quietly cairn rm "$name" --yes; done
     quietly kubectl annotate pv "$(field pvc/plain .spec.volumeName)" "$DRIVER/used-"
     quietly k delete events --all
     app plain plain
@@ -99,6 +106,10 @@ case_postgres_loses_its_cluster() {
     await_claim_event twin ProvisioningFailed 'may have a backup'
     start_bucket
     for name in twin plain; do expect_note $name seed; done
+    await "the claim is older than two minutes" exceeds $((late_since + 120000000)) now
+    class late ''
+    app late late
+    expect_note late own
 }
 
 # `sync` needs a second host.

@@ -82,14 +82,14 @@ pub(super) async fn once(
     }
 }
 
-/// Returns whether a volume that looks unused has a version. After a restore of etcd, only the bucket may have it.
-async fn has_data(context: &Context<'_>, name: &Name) -> Result<bool, Error> {
+/// Returns whether a name that looks unused has a version. After a restore of etcd, only the bucket may have it.
+pub(super) async fn has_data(context: &Context<'_>, name: &Name) -> Result<bool, Error> {
     if let Some(segment) = context.find(name).await? {
         return Ok(segment.summary.head.is_some());
     }
     let options = TakeOptions { only_import: true, ..TakeOptions::default() };
     let imported = context.cairn.take_history(name, options, None, drop).await;
-    imported.map_err(|error| Error { message: format!("the source may have a backup: {error}"), ..error })?;
+    imported.map_err(|error| Error { message: format!("{name} may have a backup: {error}"), ..error })?;
     Ok(context.find(name).await?.is_some_and(|segment| segment.summary.head.is_some()))
 }
 

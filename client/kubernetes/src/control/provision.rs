@@ -89,9 +89,13 @@ async fn fill(
     let Some(wanted) = source::wanted(claim)? else { return Ok((name, origin)) };
     // Only the reclaim of a volume deletes the copy.
     context.api.check_creation::<Volume>(&volume_for(claim, class, &name, false)).await?;
-    let target =
-        Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
-    copy::once(context, source::find(context.api, claim, wanted, origin), target).await?;
+    // Without `restore`, the name is this claim's alone. A second copy would hide what its pods have written since the first.
+    let is_filled = parameters.restore.is_none() && !backup::is_new(claim) && copy::has_data(context, &name).await?;
+    if !is_filled {
+        let target =
+            Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
+        copy::once(context, source::find(context.api, claim, wanted, origin), target).await?;
+    }
     Ok((name, Some(format!("the {} {}", wanted.kind, wanted.name))))
 }
 

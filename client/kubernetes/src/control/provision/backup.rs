@@ -35,11 +35,16 @@ pub(super) async fn restore(
     Ok((name, head.map(|head| format!("version {head} of an earlier claim"))))
 }
 
+/// Returns whether a claim is too young to have a history.
+pub(super) fn is_new(claim: &Claim) -> bool {
+    claim.metadata.created().is_some_and(|created| SystemTime::now() <= created + NEW_CLAIM_AGE_MAX)
+}
+
 /// Registers the name of a new claim, so that its first pod need not ask the bucket for a history.
 ///
 /// The registration lapses after an hour without a version. Without it, that pod only waits for the bucket.
 pub(super) async fn waive(context: &Context<'_>, claim: &Claim, name: &Name) -> Result<(), Error> {
-    if claim.metadata.created().is_none_or(|created| created + NEW_CLAIM_AGE_MAX < SystemTime::now()) {
+    if !is_new(claim) {
         return Ok(());
     }
     let cairn = context.cairn.with_timeout(BUCKET_TIMEOUT);
