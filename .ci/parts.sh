@@ -154,7 +154,8 @@ part http 'the status page in a browser, Prometheus, and a load balancer' \
     'external::page:: external::primary:: external::prometheus::'
 
 part benchmarks 'a short run of each benchmark' \
-    'client/bench client/python/src tests/bench tests/kubernetes/cases/speed tests/need.sh tests/tests/scale/bench' 'scale::bench::'
+    'client/bench client/python/src tests/bench tests/need.sh tests/tests/scale/bench
+     tests/kubernetes/cases/postgres tests/kubernetes/cases/speed tests/kubernetes/support/checks' 'scale::bench::'
 part_benchmarks() {
     need_mounts
     want litestream litestream

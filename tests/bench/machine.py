@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import sqlite3
+import sys
 from pathlib import Path
 
 from processes import output
@@ -41,6 +42,6 @@ def versions() -> list[str]:
         if shutil.which(command[0])
     ]
     if torchrun := shutil.which("torchrun"):
-        python = Path(torchrun).with_name("python3")
-        peers.append("PyTorch " + output([str(python), "-c", "import torch; print(torch.__version__)"]))
+        python = shutil.which("python3", path=Path(torchrun).parent) or sys.executable
+        peers.append("PyTorch " + output([python, "-c", "import torch; print(torch.__version__)"]))
     return [output(["cairn", "--version"]), *peers, f"SQLite {sqlite3.sqlite_version}"]

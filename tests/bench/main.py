@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import bench_bucket
+import bench_kubernetes
 import bench_large
 import bench_nodes
 import bench_postgres
@@ -26,7 +27,7 @@ import bench_sync
 import bench_torch
 import machine
 import page
-from processes import output, workspace
+from processes import UnsupportedError, output, workspace
 from results import Result, Run
 from settings import FULL, QUICK, Scale
 
@@ -42,6 +43,7 @@ DEFAULT: dict[str, Workload] = {
     "postgres-cuts": bench_postgres.cuts,
     "bucket": bench_bucket.sqlite,
     "torch": bench_torch.checkpoints,
+    "kubernetes": bench_kubernetes.postgres,
     "takeover": bench_sync.takeover,
     "nodes": bench_nodes.nodes,
     "scrape": bench_nodes.scrape,
@@ -91,6 +93,10 @@ def run_workload(name: str, run: Run) -> None:
                 run.results[name].append(result)
                 print(*result.cells(), sep=" | ", flush=True)
         run.succeeded.append(name)
+    except UnsupportedError as reason:
+        del run.results[name]
+        print(f"SKIPPED: {name}: {reason}", flush=True)
+        return
     except Exception:
         traceback.print_exc()
     print(f"{'done' if name in run.succeeded else 'FAILED'} after {time.monotonic() - begun:.0f} s", flush=True)

@@ -16,10 +16,16 @@ POLL_SECONDS = 0.2
 # After a failure, the ends of the most recently written logs are printed.
 LOGS_SHOWN = 8
 LOG_LINES_SHOWN = 15
+# Exit code of the project's scripts for a machine that cannot run them.
+EXIT_UNSUPPORTED = 77
 
 
 class CommandError(RuntimeError):
     """A command has exited with a code other than 0."""
+
+
+class UnsupportedError(RuntimeError):
+    """This machine cannot run a workload."""
 
 
 def output(command: list[str]) -> str:

@@ -25,6 +25,8 @@ class Scale:
     # Uploads of each tool from which the lag is computed. Each takes two restores.
     lag_samples: int = 10
     rank_mib: int = 128
+    # Length of a round of pgbench in a pod, in intervals of 10 s between saves.
+    volume_saves: int = 6
     cluster_sizes: tuple[int, ...] = (10, 30, 100)
     # A multiple of the applications' interval of 10 s.
     cluster_seconds: int = 20
@@ -49,6 +51,7 @@ QUICK = Scale(
     bucket_seconds=5,
     lag_samples=2,
     rank_mib=8,
+    volume_saves=1,
     cluster_sizes=(4,),
     cluster_seconds=5,
     names=200,

@@ -1,8 +1,10 @@
 # pgbench on volumes and on a directory of the host. They take turns, because the machine's speed varies.
+# By default, one short round only checks the databases. tests/bench/run asks for more.
 
 SAVE_SECONDS=10
+PGBENCH_ROUNDS=${CAIRN_TEST_ROUNDS:-1}
 # Number of intervals between saves that a round measures.
-INTERVALS=6
+INTERVALS=${CAIRN_TEST_INTERVALS:-1}
 
 # cpu_of PATTERN HOST...: prints the CPU time of the matching processes, in hundredths of a second.
 cpu_of() {
@@ -13,12 +15,16 @@ cpu_of() {
 }
 cpu_times() { echo "$(cpu_of 'cairn kubernetes (driver|volume|guard)' 1) $(cpu_of 'cairnd start' 1) $(cpu_of 'cairnd start' 2 3)"; }
 
+head_of() { segment "$(name_of "data-$1-0")" .head; }
+
 # Prints the rate of a round, and the CPU times for one interval. An earlier interval gives all saves their full work.
 pgbench_round() {
-    local before rate
+    local before rate head
+    [ "$1" = host ] || head=$(head_of "$1")
     before=$(cpu_times)
     rate=$(in_app "$1" "pgbench --no-vacuum --client 4 --time $(((INTERVALS + 1) * SAVE_SECONDS)) --progress 1 2>&1" |
         awk -v from=$SAVE_SECONDS '/^progress/ && $2 > from { sum += $4; count++ } END { print int(sum / count) }')
+    [ "$1" = host ] || quietly exceeds $((head + INTERVALS - 1)) head_of "$1" || fail "$1 was not saved in every interval"
     # The last save must not fall into the next round.
     [[ $1 == @(host|sync) ]] || sleep $SAVE_SECONDS
     echo "$rate $before $(cpu_times)" |
@@ -27,7 +33,7 @@ pgbench_round() {
 
 # sorted_column CLASS NUMBER
 sorted_column() { cut -d' ' -f"$2" "$state/$1.rounds" | sort -n; }
-median_of() { sorted_column "$@" | sed -n 2p; }
+median_of() { sorted_column "$@" | sed -n $(((PGBENCH_ROUNDS + 1) / 2))p; }
 
 case_pgbench() {
     local classes class
@@ -53,7 +59,7 @@ END
         : > "$state/$class.rounds"
     done
     sleep $SAVE_SECONDS
-    for _ in 1 2 3; do
+    for _ in $(seq "$PGBENCH_ROUNDS"); do
         for class in "${classes[@]}"; do pgbench_round "$class" >> "$state/$class.rounds"; done
     done
     for class in "${classes[@]}"; do
