@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_client_protocol::api::Code;
 use cairn_client_protocol::api::agent::{FormerOwner, is_synced_in};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::Term;
 use cairn_client_requests::claim::ClaimOptions;
@@ -237,7 +237,7 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
     }
 }
 
-/// Claims the name and starts renewing the lease.
+/// Claims the name and starts renewing the lease. Without `if_epoch`, the last look has not found the name.
 pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Claim {
     let (host, name, lease) = (agent.host, agent.name(), agent.config.lease);
     if if_epoch.is_some()
@@ -255,6 +255,11 @@ pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>
     // Count the term from before the request is sent (R5).
     let asked = host.clock().now();
     let event = match host.local_client(agent.client.timeout()).claim(options).await {
+        // The local files were judged without these versions, and would replace them (R3).
+        Ok(claimed) if if_epoch.is_none() && claimed.head.is_some() => match release(agent, claimed.epoch).await {
+            Event::Released(Err(fault)) => Event::Failed(fault),
+            _ => Event::Refused(Error::new(Code::Conflict, format!("{name} has just been saved or imported")).into()),
+        },
         Ok(claimed) => {
             let keeper = lease.map(|span| Keeper::start(agent, claimed.epoch, Term::new(asked, span)));
             let shown = if if_epoch.is_none() { agent.client.show(name).await.ok() } else { None };

@@ -10,8 +10,10 @@ use cairn_client_requests::connection::Client;
 use cairn_store::segment::Kind;
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::bucket::Bucket;
-use cairn_tests::store::{Tiered, until_healthy, until_unhealthy, url_of};
+use cairn_tests::store::{Tiered, until_healthy, until_reached, until_unhealthy, url_of};
+use cairn_tests::wait::until;
 use cairn_tests::{Cluster, files};
+use rustix::process::Signal;
 
 use super::{PROGRAM, load, resume, save, start, stop, upload, write};
 
@@ -65,6 +67,32 @@ fn unrelated_state_of_the_same_name_raises_an_alarm_until_the_history_is_adopted
     assert_eq!(load(&bucket, ""), "one");
     save_in_cluster().expect(0);
     assert_eq!(load(&bucket, ""), "unrelated");
+}
+
+#[test]
+fn agent_loads_a_name_that_is_saved_while_its_claim_waits_for_the_store() {
+    let bucket = Bucket::in_directory();
+    let cluster = cluster_on(&bucket, "history");
+    write(&bucket, "a", "old");
+    let state = bucket.folder("a").join("state");
+    let mut agent = Agent::start(cluster.command("n2", words("app", &state, &["--standby"], PROGRAM)));
+    agent.until("started");
+    bucket.until_uploaded("app", 1);
+    until_reached(&cluster, "n2", 3);
+    agent.signal(Signal::STOP);
+    fs::rename(bucket.folder("store"), bucket.dir().join("away")).unwrap();
+    until("the lease has expired", || (cluster.cairn("n1", ["rm", "app", "--yes"]).code == 0).then_some(()));
+    agent.signal(Signal::CONT);
+    let mark = || fs::read_to_string(bucket.folder("a").join(".state.cairn")).ok();
+    until("the agent claims the missing name", || mark().filter(|mark| mark.contains(r#""claiming":true"#)));
+
+    // A retry of the claim must not come between the registration and the commit.
+    agent.signal(Signal::STOP);
+    write(&bucket, "b", "new");
+    cluster.cairn("n1", ["save", "app", bucket.folder("b").join("state").to_str().unwrap()]).expect(0);
+    agent.signal(Signal::CONT);
+    agent.until("started");
+    assert_eq!(fs::read_to_string(&state).unwrap(), "new");
 }
 
 #[tokio::test]
