@@ -256,10 +256,11 @@ pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>
     let asked = host.clock().now();
     let event = match host.local_client(agent.client.timeout()).claim(options).await {
         // The local files were judged without these versions, and would replace them (R3).
-        Ok(claimed) if if_epoch.is_none() && claimed.head.is_some() => match release(agent, claimed.epoch).await {
-            Event::Released(Err(fault)) => Event::Failed(fault),
-            _ => Event::Refused(Error::new(Code::Conflict, format!("{name} has just been saved or imported")).into()),
-        },
+        Ok(claimed) if if_epoch.is_none() && claimed.head.is_some() => {
+            // If this fails, the lease expires, or another node has the name already.
+            release(agent, claimed.epoch).await;
+            Event::Refused(Error::new(Code::Conflict, format!("{name} has just been saved or imported")).into())
+        }
         Ok(claimed) => {
             let keeper = lease.map(|span| Keeper::start(agent, claimed.epoch, Term::new(asked, span)));
             let shown = if if_epoch.is_none() { agent.client.show(name).await.ok() } else { None };

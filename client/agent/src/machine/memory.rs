@@ -97,9 +97,11 @@ impl Memory {
     }
 
     /// Records that a claim is being sent in this epoch, so the next epoch may be this agent's.
+    ///
+    /// `None` means that the name is missing. The mark then forgets its epoch, which a new cluster could reach again.
     pub(super) fn set_claiming(&mut self, epoch: Option<Epoch>) {
         if let Some(mark) = &mut self.mark {
-            (mark.epoch, mark.claiming) = (epoch.unwrap_or(mark.epoch), true);
+            (mark.epoch, mark.claiming) = (epoch.unwrap_or_default(), epoch.is_some());
         }
     }
 

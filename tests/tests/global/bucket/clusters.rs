@@ -84,7 +84,7 @@ fn agent_loads_a_name_that_is_saved_while_its_claim_waits_for_the_store() {
     until("the lease has expired", || (cluster.cairn("n1", ["rm", "app", "--yes"]).code == 0).then_some(()));
     agent.signal(Signal::CONT);
     let mark = || fs::read_to_string(bucket.folder("a").join(".state.cairn")).ok();
-    until("the agent claims the missing name", || mark().filter(|mark| mark.contains(r#""claiming":true"#)));
+    until("the agent claims the missing name", || mark().filter(|mark| mark.contains(r#""epoch":0"#)));
 
     // A retry of the claim must not come between the registration and the commit.
     agent.signal(Signal::STOP);
