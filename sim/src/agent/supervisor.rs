@@ -65,7 +65,11 @@ async fn run_agent(site: &Rc<Site>, mut signals: Signals) {
         Ok(host) => host,
         Err(error) => return site.ledger.add_violation(error.to_string()),
     };
-    let exit = driver::run(&host, site.config.clone(), &mut signals).await;
+    let exit = tokio::select! {
+        biased;
+        exit = driver::run(&host, site.config.clone(), &mut signals) => exit,
+        () = host.until_standby_without_node() => return tracing::info!("the agent's node was replaced"),
+    };
     tracing::info!(?exit, "agent exited");
     site.ledger.exited(&site.machine.name, site.config.settings.restarts, &exit);
 }
