@@ -247,6 +247,7 @@ fn unreadable_file_counts_as_corrupt_and_blocks_nothing() {
 
 #[test]
 fn forget_cached_evicts_a_copy_from_the_page_cache() {
+    const PROBES_MAX: usize = 100;
     let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
     let disk = Disk::create(folder.path(), MARK).unwrap();
     put(&disk, copy(1), &[7; 4096]);
@@ -261,8 +262,12 @@ fn forget_cached_evicts_a_copy_from_the_page_cache() {
         Ok(1) => {}
         result => return cairn_skip::skipped(format!("this file system does not report cached pages: {result:?}")),
     }
-    opened.forget_cached();
-    assert_eq!(is_cached(), Err(Errno::AGAIN));
+    // A probe starts to read the page again, and finds it if the disk is quicker than this thread.
+    let evicts = |_| {
+        opened.forget_cached();
+        is_cached() == Err(Errno::AGAIN)
+    };
+    assert!((0..PROBES_MAX).any(evicts), "the copy stays in the page cache");
 }
 
 #[test]
