@@ -34,6 +34,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of listings. The previous machine may add names until they are taken.
 const LISTINGS_MAX: usize = 8;
 const CONCURRENT_RELEASES: usize = 16;
+/// Fewest bytes of a download for each line of progress. Python shows those lines as warnings.
+const PROGRESS_BYTES_MIN: u64 = 16 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EmbedArgs {
@@ -126,15 +128,20 @@ async fn take_one(client: &Client, name: Name) -> Result<(), Report> {
     Ok(())
 }
 
-/// Logs each tenth of a long download.
+/// Logs each tenth of a large download.
 fn progress_of(name: Name) -> Observer {
     let logged = AtomicU64::new(0);
     Arc::new(move |Step { done, total, .. }| {
-        let tenths = (10 * done).checked_div(total).unwrap_or(0);
-        if logged.swap(tenths, Ordering::Relaxed) != tenths {
+        let lines = progress_lines(done, total);
+        if logged.swap(lines, Ordering::Relaxed) < lines {
             tracing::warn!("downloading {name}: {} of {} MiB", done >> 20, total >> 20);
         }
     })
+}
+
+/// Returns the number of lines that are due after `done` of `total` bytes.
+fn progress_lines(done: u64, total: u64) -> u64 {
+    done.min(total) / (total / 10).max(PROGRESS_BYTES_MIN)
 }
 
 async fn stored_names(store: &Store) -> Result<StoredNames, Report> {
@@ -159,4 +166,16 @@ async fn release_all(client: &Client) {
             drop(client.release_history(&it.name, false, None).await)
         })
         .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_download_logs_its_progress() {
+        let lines = [0, 3, 15 << 20, 40 << 20, 1 << 40].map(|total| progress_lines(total, total));
+        assert_eq!(lines, [0, 0, 0, 2, 10]);
+        assert_eq!(progress_lines(1 << 30, 0), 0, "the total is unknown");
+    }
 }
