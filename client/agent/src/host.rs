@@ -58,7 +58,7 @@ pub trait Host: Processes + StateFiles + StateCapture + StateMount + StateLog {
     /// Returns a client of any node, which tries the local one first.
     fn any_client(&self, timeout: Duration) -> Client;
 
-    /// Checks that nothing outside the agent speaks against claiming a registered name now. An error fails the claim.
+    /// Checks that nothing outside the agent speaks against claiming the name now. An error fails the claim.
     async fn check_claim(&self) -> Result<(), Fault> {
         Ok(())
     }

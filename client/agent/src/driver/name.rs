@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client_protocol::api::agent::{FormerOwner, is_synced_in};
-use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::api::{Claimed, Code, Error, SegmentDetail};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::Term;
 use cairn_client_requests::claim::ClaimOptions;
+use cairn_client_requests::connection::Client;
 use cairn_client_requests::deliver::Output;
 use cairn_client_requests::standby::{Standby, Standing};
 use cairn_store::digest::Digest;
@@ -239,38 +240,55 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
 
 /// Claims the name and starts renewing the lease. Without `if_epoch`, the last look has not found the name.
 pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Claim {
-    let (host, name, lease) = (agent.host, agent.name(), agent.config.lease);
-    if if_epoch.is_some()
-        && let Err(fault) = host.check_claim().await
-    {
-        return Claim { event: Event::Failed(fault), keeper: None };
-    }
-    let options = ClaimOptions {
-        lease,
-        if_epoch,
-        create: if_epoch.is_none().then(|| host.kind().unwrap_or(Kind::File)),
-        request: agent.client.new_request(),
-        name: name.clone(),
+    try_claim(agent, if_epoch).await.unwrap_or_else(|fault| {
+        let is_refused =
+            matches!(&fault, Fault::Request(error) if matches!(error.code, Code::Conflict | Code::NotFound));
+        Claim { event: if is_refused { Event::Refused(fault) } else { Event::Failed(fault) }, keeper: None }
+    })
+}
+
+async fn try_claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Result<Claim, Fault> {
+    let client = agent.host.local_client(agent.client.timeout());
+    let (registered, epoch) = match if_epoch {
+        Some(epoch) => (None, epoch),
+        None => register(agent, &client).await.map(|new| (Some(new.segment), new.summary.epoch))?,
     };
+    agent.host.check_claim().await?;
     // Count the term from before the request is sent (R5).
-    let asked = host.clock().now();
-    let event = match host.local_client(agent.client.timeout()).claim(options).await {
-        // The local files were judged without these versions, and would replace them (R3).
-        Ok(claimed) if if_epoch.is_none() && claimed.head.is_some() => {
-            // If this fails, the lease expires, or another node has the name already.
-            release(agent, claimed.epoch).await;
-            Event::Refused(Error::new(Code::Conflict, format!("{name} has just been saved or imported")).into())
-        }
-        Ok(claimed) => {
-            let keeper = lease.map(|span| Keeper::start(agent, claimed.epoch, Term::new(asked, span)));
-            let shown = if if_epoch.is_none() { agent.client.show(name).await.ok() } else { None };
-            let registered = shown.filter(|shown| shown.summary.epoch == claimed.epoch).map(|shown| shown.segment);
-            return Claim { event: Event::Claimed { registered, epoch: claimed.epoch, head: claimed.head }, keeper };
-        }
-        Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => Event::Refused(error.into()),
-        Err(error) => Event::Failed(error.into()),
+    let asked = agent.host.clock().now();
+    let Claimed { epoch, head, .. } = client.claim(claim_options(agent, epoch)).await?;
+    let keeper = agent.config.lease.map(|span| Keeper::start(agent, epoch, Term::new(asked, span)));
+    Ok(Claim { event: Event::Claimed { registered, epoch, head }, keeper })
+}
+
+/// Registers the name, so that its claim has an epoch to compare (R3). Fails if another node was faster.
+async fn register<H: Host>(agent: &Agent<'_, H>, client: &Client) -> Result<SegmentDetail, Error> {
+    let name = agent.name();
+    let create = Some(agent.host.kind().unwrap_or(Kind::File));
+    // No name has epoch 0, so a node of any release registers the name and then refuses this claim.
+    let refusal = match client.claim(ClaimOptions { create, ..claim_options(agent, Epoch(0)) }).await {
+        Err(error) if error.code != Code::Conflict => return Err(error),
+        reply => reply.err(),
     };
-    Claim { event, keeper: None }
+    match client.show(name).await {
+        Ok(shown) if shown.summary.owner.as_ref() == Some(agent.host.node()) => Ok(shown),
+        Ok(_) => {
+            Err(Error::new(Code::Conflict, format!("{name} has just been imported, or registered by another node")))
+        }
+        // The node has refused the registration itself.
+        Err(error) if error.code == Code::NotFound => Err(refusal.unwrap_or(error)),
+        Err(error) => Err(error),
+    }
+}
+
+fn claim_options<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> ClaimOptions {
+    ClaimOptions {
+        name: agent.name().clone(),
+        lease: agent.config.lease,
+        if_epoch: Some(epoch),
+        create: None,
+        request: agent.client.new_request(),
+    }
 }
 
 /// Releases the name, so that other nodes need not wait for the lease to expire.

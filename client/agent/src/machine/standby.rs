@@ -167,7 +167,12 @@ impl Standby {
                 context.write();
                 self.claim(context, Some(epoch), here);
             }
-            (StandbyStep::Claiming(_, here), Event::Claimed { epoch, head, .. }) => {
+            (StandbyStep::Claiming(if_epoch, here), Event::Claimed { epoch, head, .. }) => {
+                let here = match here {
+                    // The files were judged while the name was missing, and must not replace this version (R3).
+                    Here::Ours { .. } if if_epoch.is_none() && head.is_some() => Here::Outdated,
+                    here => here,
+                };
                 if matches!(here, Here::Ours { .. }) {
                     context.memory.set_claimed(epoch);
                     context.write();

@@ -90,9 +90,12 @@ fn agent_loads_a_name_that_is_saved_while_its_claim_waits_for_the_store() {
     agent.signal(Signal::STOP);
     write(&bucket, "b", "new");
     cluster.cairn("n1", ["save", "app", bucket.folder("b").join("state").to_str().unwrap()]).expect(0);
+    let epoch = || cluster.cairn("n1", ["show", "app"]).expect(0).json()["epoch"].as_u64().unwrap();
+    let saved_in = epoch();
     agent.signal(Signal::CONT);
     agent.until("started");
     assert_eq!(fs::read_to_string(&state).unwrap(), "new");
+    assert_eq!(epoch(), saved_in + 1, "the agent has claimed an epoch that it had not seen");
 }
 
 #[tokio::test]
