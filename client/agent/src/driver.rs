@@ -8,7 +8,7 @@
 //! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
-//! - `outage`: finds a deputy when the agent's own node cannot save.
+//! - `outage`: finds a deputy when the agent's own node cannot save, and notices its replacement.
 
 mod agent;
 mod commit_log;
@@ -81,6 +81,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
         tasks: Slot::default(),
         order: None,
         deputy: Slot::default(),
+        replacement: Slot::default(),
         heartbeat: Slot::default(),
         is_asked_to_end: false,
         // A killed agent could not run its hook.
@@ -123,6 +124,8 @@ struct Driver<'a, H: Host> {
     order: Option<RequestId>,
     /// The wait for an outage of the local node.
     deputy: Slot<'a, Client>,
+    /// A standby's wait for the loss of that node.
+    replacement: Slot<'a, ()>,
     heartbeat: Slot<'a, ()>,
     is_asked_to_end: bool,
     /// The epoch for which `--on-claim` has run, until `--on-release` has.
@@ -150,6 +153,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.act(action).await?;
             }
             self.listen_for_tasks();
+            self.listen_for_replacement();
             event = self.next(orders).await;
             self.is_asked_to_end |= matches!(event, Event::Order(Order::End(_)));
             let was_owner = self.epoch().is_some();
@@ -201,6 +205,14 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.tasks.cancel();
                 self.deputy.cancel();
             }
+        }
+    }
+
+    fn listen_for_replacement(&mut self) {
+        if !self.machine.stands_by() {
+            self.replacement.cancel();
+        } else if self.replacement.is_empty() {
+            self.replacement.begin(self.outage.until_replaced());
         }
     }
 
@@ -372,6 +384,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.serve_fsyncs(Commits::new(self.epoch().unwrap_or_default()));
                 Event::Order(Order::Execute(Task::Evacuate))
             }
+            () = self.replacement.next() => Event::NodeReplaced,
             event = self.reports.serve() => event,
             () = self.heartbeat.next() => Event::Tick,
             () = or_pending(wake) => Event::Tick,

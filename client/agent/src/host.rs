@@ -43,9 +43,14 @@ pub trait Host: Processes + StateFiles + StateCapture + StateMount + StateLog {
     /// Returns the name of the local node.
     fn node(&self) -> &NodeName;
 
-    /// Returns whether the local node still has the data directory that it had at the agent's start, and that does not
-    /// hang.
-    fn has_node(&self) -> bool;
+    /// Returns whether the local node has lost the data directory that it had at the agent's start. May block if that
+    /// directory hangs.
+    fn is_node_replaced(&self) -> bool;
+
+    /// Returns whether that directory is still in place, and does not hang.
+    fn has_node(&self) -> bool {
+        !self.is_node_replaced()
+    }
 
     /// Returns the check that precedes each renewal of a lease.
     fn stuck_check(&self) -> StuckCheck {

@@ -49,9 +49,6 @@ use super::status::StatusReporter;
 use super::volatile::VolatileMarker;
 use super::workload::{Launch, Workload};
 
-/// Interval at which a standby checks whether its node was replaced.
-const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
 /// The application that an agent runs. Under a cluster manager, it is the default: there is none.
 #[derive(Clone, Default)]
 pub struct Application<W = Program> {
@@ -168,17 +165,16 @@ pub async fn run_agent(
     };
     let is_managed = config.settings.managed;
     let exit = tokio::select! {
-        exit = driver::run(&host, config, orders) => Some(exit),
-        () = host.until_standby_without_node() => None,
+        exit = driver::run(&host, config, orders) => exit,
         never = host.context.hangs.keep_probing() => match never {},
         never = host.context.client.learn_endpoints(&home.node), if !is_managed => match never {},
     };
     // A patch that ended with this process would leave the path torn.
     host.context.output.until_idle().await;
-    let Some(exit) = exit else { return Ok(End::NodeReplaced) };
     mark_copy(&host).await;
     match exit {
         Exit::Done => Ok(End::Done),
+        Exit::NodeReplaced => Ok(End::NodeReplaced),
         Exit::Fault(fault) => Err(fault.into()),
         Exit::Failed { code, message, hint } => {
             Err(Report { exit: code, hint: Some(hint), ..Report::internal(message) })
@@ -211,12 +207,6 @@ struct LinuxHost<'a, W> {
 }
 
 impl<W: Workload> LinuxHost<'_, W> {
-    async fn until_standby_without_node(&self) {
-        while !self.is_standby || self.phase.get() != "standby" || self.home.spool.is_intact() {
-            sleep(NODE_CHECK_INTERVAL).await;
-        }
-    }
-
     /// Records that the disk has all of the state, unless it has lost a write.
     fn set_durable(&self) {
         if let Err(fault) = self.damage.check().and_then(|()| self.volatile.set(false)) {
@@ -250,6 +240,10 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
 
     fn node(&self) -> &NodeName {
         &self.home.node
+    }
+
+    fn is_node_replaced(&self) -> bool {
+        !self.home.spool.is_intact()
     }
 
     fn has_node(&self) -> bool {

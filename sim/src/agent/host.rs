@@ -34,8 +34,6 @@ use super::site::{BootClock, Site, SpoolSpace};
 const COMMAND_MS_MAX: u64 = 50;
 /// Most consecutive wake-ups of the state machine that may produce no action.
 const IDLE_TICKS_MAX: u32 = 20;
-/// Interval at which a standby checks whether its node was replaced.
-const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The host of one agent, from its start to its exit.
 pub(super) struct SimHost {
@@ -43,8 +41,6 @@ pub(super) struct SimHost {
     /// Whether the command runs with `--sync` just now.
     pub(super) is_mounted: Cell<bool>,
     node: NodeName,
-    /// Whether the agent is in the phase `standby`.
-    is_standing_by: Cell<bool>,
     /// The bytes of the cut that was just taken.
     cut: RefCell<Option<Vec<u8>>>,
     pub(super) parent: RefCell<Option<Parent>>,
@@ -64,7 +60,6 @@ impl SimHost {
         Ok(Self {
             site: site.clone(),
             node: site.machine.node_name()?,
-            is_standing_by: Cell::default(),
             is_mounted: Cell::default(),
             cut: RefCell::default(),
             parent: RefCell::default(),
@@ -74,13 +69,6 @@ impl SimHost {
             is_evacuating: Cell::default(),
             idle_ticks: Cell::default(),
         })
-    }
-
-    /// Returns when the agent must start again, as `cairn run --standby` does, to learn the name of its new node.
-    pub(super) async fn until_standby_without_node(&self) {
-        while !self.site.config.settings.standby || !self.is_standing_by.get() || self.has_node() {
-            sleep(NODE_CHECK_INTERVAL).await;
-        }
     }
 
     async fn run_command(&self) {
@@ -104,8 +92,8 @@ impl Host for SimHost {
         &self.node
     }
 
-    fn has_node(&self) -> bool {
-        self.site.machine.node_name().is_ok_and(|node| node == self.node)
+    fn is_node_replaced(&self) -> bool {
+        !self.site.machine.node_name().is_ok_and(|node| node == self.node)
     }
 
     fn local_client(&self, timeout: Duration) -> Client {
@@ -134,7 +122,6 @@ impl Host for SimHost {
         tracing::debug!(?event, ?actions, "agent step");
         let (ledger, name) = (&self.site.ledger, &self.site.machine.name);
         let epoch = machine.owned().map(|(epoch, _)| epoch);
-        self.is_standing_by.set(!machine.is_exiting() && machine.phase() == "standby");
         self.site.is_returning.set(machine.observed().is_returning);
         self.site.ages.reported(machine.status().proof, || self.site.content().steps);
         match event {

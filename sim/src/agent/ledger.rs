@@ -453,6 +453,10 @@ impl Ledger {
     pub(super) fn exited(&self, machine: &str, restarts: u32, exit: &Exit) {
         let last = self.last.borrow();
         let Some(last) = last.as_ref().filter(|last| last.machine == machine) else { return };
+        if *exit == Exit::NodeReplaced {
+            // A standby's exit says nothing about the last command.
+            return;
+        }
         self.ended_well.set(*exit == Exit::Done);
         let restarts = restarts as usize;
         if matches!(exit, Exit::Failed { .. }) && restarts >= RESTARTS_FOR_ALL && last.began.len() > restarts {

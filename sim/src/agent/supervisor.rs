@@ -65,11 +65,7 @@ async fn run_agent(site: &Rc<Site>, mut signals: Signals) {
         Ok(host) => host,
         Err(error) => return site.ledger.add_violation(error.to_string()),
     };
-    let exit = tokio::select! {
-        biased;
-        exit = driver::run(&host, site.config.clone(), &mut signals) => exit,
-        () = host.until_standby_without_node() => return tracing::info!("the agent's node was replaced"),
-    };
+    let exit = driver::run(&host, site.config.clone(), &mut signals).await;
     tracing::info!(?exit, "agent exited");
     site.ledger.exited(&site.machine.name, site.config.settings.restarts, &exit);
 }

@@ -58,6 +58,9 @@ fn nothing_is_lost_with_the_node_and_the_agent_stands_by_on_its_replacement() {
     cluster.until_state("n2", "n1", "up");
     cairn(&cluster, "n2", "move app --to n1").expect(0);
     assert_continues(&second, &first);
+    first.signal(Signal::TERM);
+    let run = first.end();
+    assert!(run.stderr.contains("waiting for its replacement"), "{run:?}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Notices that the agent's own node is down, hung or full, and finds a deputy that can still save the state (R22).
+//! Notices that the agent's own node is down, hung, full or replaced, and finds a deputy that can still save the state
+//! (R22).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -15,6 +16,8 @@ use crate::host::{Clock, Host};
 
 /// Interval between two checks of the node, and the time-out of each.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which a standby checks whether its node was replaced.
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive saves that a working node may refuse for lack of room.
 const REFUSALS_MAX: u32 = 1;
 /// Delays after failed hand-overs in one outage. Each attempt interrupts the application.
@@ -63,6 +66,13 @@ impl<'a, H: Host> Outage<'a, H> {
                 }
             }
             sleep((begun + PROBE_INTERVAL).saturating_sub(now())).await;
+        }
+    }
+
+    /// Waits until the node has lost its data directory.
+    pub(super) async fn until_replaced(&self) {
+        while !self.agent.host.is_node_replaced() {
+            sleep(REPLACEMENT_INTERVAL).await;
         }
     }
 

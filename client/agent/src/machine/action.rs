@@ -156,6 +156,8 @@ pub enum Topic {
 pub enum Exit {
     /// The agent finished and its state is saved.
     Done,
+    /// A standby's node has lost its data directory. The host starts the agent again, with the node that replaces it.
+    NodeReplaced,
     /// The command failed, or its last state was not saved.
     Failed {
         /// The exit code: the command's, or 1.

@@ -88,6 +88,8 @@ pub enum Event {
     OtherWriter(Option<OtherWriter>),
     /// The disk has failed to store a write to the state, so its files may have other bytes than the command wrote.
     Damaged(Fault),
+    /// A standby's node has lost its data directory.
+    NodeReplaced,
     /// Reply to `AfterSave`.
     AfterSaved,
     /// Reply to `Save`: the newest version now has the inspected content.

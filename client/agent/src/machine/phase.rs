@@ -146,6 +146,11 @@ impl Machine {
         }
     }
 
+    /// Returns whether the agent waits to take over, and needs [`Event::NodeReplaced`].
+    pub fn stands_by(&self) -> bool {
+        self.settings.standby && matches!(self.phase, Phase::Standby(_))
+    }
+
     /// Returns whether the driver may accept an operator's task now. Under a cluster manager it never may.
     pub fn takes_tasks(&self) -> bool {
         matches!(&self.phase, Phase::Running(running) if running.takes_tasks())

@@ -244,7 +244,7 @@ impl Saving {
             context.settings.state.display()
         );
         let exit = match self.exit {
-            Exit::Done => Exit::Failed { code: 1, message: unsaved, hint },
+            Exit::Done | Exit::NodeReplaced => Exit::Failed { code: 1, message: unsaved, hint },
             Exit::Failed { code, message, .. } => {
                 Exit::Failed { code, message: format!("{message}; {unsaved}"), hint }
             }

@@ -188,6 +188,12 @@ impl Standby {
                 return Next::Forward(Transition::Claimed { epoch, head, here }, self.leaving);
             }
             (StandbyStep::Claiming(epoch, _), Event::Refused(fault)) => return self.refused(context, epoch, fault),
+            (_, Event::NodeReplaced) => {
+                return match self.leaving {
+                    Some(order @ Order::End(_)) => self.leave(context, order),
+                    _ => Next::exit(Exit::NodeReplaced),
+                };
+            }
             (_, Event::Failed(fault)) => return self.failed(context, fault),
             (step, _) => self.step = step,
         }

@@ -348,6 +348,7 @@ impl Words<'_> {
             "not-copied" => Event::NotSaved(Unsaved::NotCopied(self.fault())),
             "overtaken" => Event::NotSaved(Unsaved::Overtaken(self.fault())),
             "damaged" => Event::Damaged(self.fault()),
+            "node-replaced" => Event::NodeReplaced,
             "no-writer" => Event::OtherWriter(None),
             "writer" => Event::OtherWriter(Some(OtherWriter {
                 description: "process 9 writes".into(),
