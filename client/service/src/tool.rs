@@ -95,7 +95,10 @@ impl Tool {
             |why: String| Report { hint: Some("correct that, and try again".into()), ..Report::internal(why) };
         let output = timeout(self.timeout, self.command().output())
             .await
-            .map_err(|_| failed(format!("{name} has not finished within {:?}", self.timeout)))?
+            .map_err(|_| Report {
+                hint: Some(format!("check the machine's load, and that {} responds", self.program.display())),
+                ..Report::internal(format!("{name} has not finished within {:?}", self.timeout))
+            })?
             .map_err(|error| failed(Report::io(format!("cannot run {name}"))(error).message))?;
         let [out, errors] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
