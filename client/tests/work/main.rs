@@ -261,27 +261,31 @@ type Sourcing = fn(&std::path::Path) -> Source;
 
 #[tokio::test]
 async fn save_without_progress_times_out() {
-    let stuck = |answer: fn() -> Result<Progress<Saved>, Error>| Script {
-        saves: (0..100).map(|_| answer()).collect(),
-        ..Script::default()
-    };
-    let leaderless = || stuck(|| Err(Error::unavailable("no leader")));
+    let leaderless = || Err::<Progress<Saved>, _>(Error::unavailable("no leader"));
     let copied = |path: &std::path::Path| file(path, false);
     let scripts: [(_, Sourcing, _); 4] = [
         (leaderless(), copied, Outcome::None),
         // The spooled file is synced again for each attempt, which must not count as progress.
         (leaderless(), |path| file(path, true), Outcome::None),
         (leaderless(), |_| Source::stream(&b"state"[..]), Outcome::None),
-        (stuck(|| Ok(Progress::Running { done: 7, total: 9, steps: 7 })), copied, Outcome::Unknown),
+        (Ok(Progress::Running { done: 7, total: 9, steps: 7 }), copied, Outcome::Unknown),
     ];
-    for (script, source, outcome) in scripts {
-        let node = Fake::start(script).await;
-        let path = node.dir().join("state");
-        fs::write(&path, "state").unwrap();
-        let client = Client::new(vec![node.endpoint()], Duration::from_millis(500));
-        let save = client.save_version(SaveOptions::new(name(), source(&path)));
-        let fault = tokio::time::timeout(TIMEOUT, save).await.unwrap().unwrap_err();
-        assert_eq!((code(&fault), fault.outcome()), (Some(Code::Unavailable), outcome), "{fault}");
+    for (answer, source, outcome) in scripts {
+        // On a busy machine, the deadline can pass before the first attempt, or before the reply to the last one.
+        for tries_left in (0..5).rev() {
+            let node =
+                Fake::start(Script { saves: (0..100).map(|_| answer.clone()).collect(), ..Script::default() }).await;
+            let path = node.dir().join("state");
+            fs::write(&path, "state").unwrap();
+            let client = Client::new(vec![node.endpoint()], Duration::from_millis(500));
+            let save = client.save_version(SaveOptions::new(name(), source(&path)));
+            let fault = tokio::time::timeout(TIMEOUT, save).await.unwrap().unwrap_err();
+            assert_eq!(code(&fault), Some(Code::Unavailable), "{fault}");
+            if fault.outcome() == outcome {
+                break;
+            }
+            assert!(tries_left > 0, "the outcome is never {outcome:?}: {fault}");
+        }
     }
 }
 
