@@ -52,8 +52,8 @@ pub(super) struct Standby {
     /// Time since which requests have been failing.
     failing_since: Option<Duration>,
     backoff: Backoff,
-    /// Time since which the name has been free while this agent has no state to register it with.
-    free_since: Option<Duration>,
+    /// The epoch in which the name is free while this agent has no state for it, and the time when that was first seen.
+    free_since: Option<(Option<Epoch>, Duration)>,
     /// Whether the name that is being claimed has had another owner.
     has_run_elsewhere: bool,
     /// Time until which a refused claim is not reported, because the name may have been released for a move.
@@ -312,7 +312,11 @@ impl Standby {
             self.free_since = None;
             return context.now;
         }
-        *self.free_since.get_or_insert(context.now) + REGISTER_DELAY
+        // An agent that has just registered the name is about to claim it.
+        let epoch = seen.map(|seen| seen.epoch);
+        self.free_since.take_if(|(free_in, _)| *free_in != epoch);
+        let (_, since) = *self.free_since.get_or_insert((epoch, context.now));
+        since + REGISTER_DELAY
     }
 
     /// Loads the newest version while another node owns the name.
