@@ -78,9 +78,7 @@ impl Expecting {
             (ExpectingStep::Claiming, Event::Claimed { epoch, head, .. }) => {
                 return Next::Forward(Transition::Running(Own::start(context, epoch, head)), self.leaving);
             }
-            // Another node may have registered the name.
-            (ExpectingStep::Claiming, Event::Refused(_)) => self.look(context),
-            (_, Event::Failed(fault)) => {
+            (_, Event::Refused(fault) | Event::Failed(fault)) => {
                 context.say_once(Topic::Waiting, None, format!("retrying after an error: {fault}"));
                 self.step = ExpectingStep::Pausing(context.now + self.backoff.next_delay());
             }
