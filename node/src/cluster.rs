@@ -5,19 +5,16 @@
 //! - [`members`]: requests to other members;
 //! - [`links`]: connections to other members; [`idle`]: those kept between transfers; [`contact`]: their reachability;
 //! - [`network`]: sends Raft's messages; [`snapshot`]: sends the replicated state to a member that is far behind;
-//!   `framing`: splits it into frames; [`commit_notices`]: spares a busy leader half of its messages;
-//!   [`heartbeats`]: spares it those that a read does not need;
+//!   `framing`: splits it into frames; [`spacing`]: bounds the leader's messages to each member;
 //! - [`identity`]: the node's cluster, id and incarnation; [`keyring`]: its secret keys; [`encrypted`]: connections
 //!   inside TLS;
 //! - `uptime`: the time since the last outage of the quorum;
 //! - [`planning`]: the planners' view of the replicated state.
 
 mod append;
-pub mod commit_notices;
 pub mod contact;
 pub mod encrypted;
 pub(crate) mod framing;
-pub mod heartbeats;
 pub mod identity;
 pub mod idle;
 pub mod keyring;
@@ -28,6 +25,7 @@ pub mod planning;
 pub mod propose;
 mod reads;
 pub mod snapshot;
+pub mod spacing;
 mod uptime;
 
 use std::sync::atomic::AtomicU64;

@@ -17,11 +17,11 @@ use tokio::sync::{oneshot, watch};
 
 use crate::cluster::Cluster;
 use crate::cluster::encrypted::Port;
-use crate::cluster::heartbeats::Heartbeats;
 use crate::cluster::identity::Identity;
 use crate::cluster::keyring::KeyStore;
 use crate::cluster::links::Links;
 use crate::cluster::network::Network;
+use crate::cluster::spacing::Spacing;
 use crate::core::Core;
 use crate::env::catalogue::Held;
 use crate::env::{Env, Listener, seeded};
@@ -160,10 +160,17 @@ impl Node {
         check_span(&mut log, applied).await?;
         check_log(&env, &identity, &mut log, applied.is_some()).await?;
         let keys = KeyStore::open(env.clone(), identity.incarnation).await?;
-        let links =
-            Links::new(env.clone(), identity.clone(), keys, &settings.limits, settings.supports, view.clone());
-        let heartbeats = Heartbeats::new(settings.raft.heartbeat, settings.limits.down_after);
-        let network = Network { env: env.clone(), links: links.clone(), me: identity.node, heartbeats };
+        let spacing = Spacing::new(settings.raft.heartbeat, &settings.limits);
+        let links = Links::new(
+            env.clone(),
+            identity.clone(),
+            keys,
+            spacing,
+            &settings.limits,
+            settings.supports,
+            view.clone(),
+        );
+        let network = Network { env: env.clone(), links: links.clone(), me: identity.node };
         let config = Arc::new(config(&identity, settings.raft)?);
         let raft = Raft::new(identity.node.0, config, network, log, machine).await.map_err(io::Error::other)?;
         Ok(Self::launch(

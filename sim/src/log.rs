@@ -50,6 +50,8 @@ struct Inner {
     failed: bool,
     /// Factor by which flushes are slowed down. 0 is treated as 1.
     slowness: u32,
+    /// Number of batches of entries that were appended.
+    batches: u64,
 }
 
 impl LogStore {
@@ -99,6 +101,11 @@ impl LogStore {
     /// Returns the entry at `index`, or `None` if it was purged or never appended.
     pub fn entry(&self, index: u64) -> Option<LogEntry> {
         self.lock().live.entries.get(&index).cloned()
+    }
+
+    /// Returns the number of batches in which entries were appended.
+    pub fn batches(&self) -> u64 {
+        self.lock().batches
     }
 
     fn write(&self, record: Record) {
@@ -220,6 +227,7 @@ impl RaftLogStorage<Types> for MemLog {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        self.store.lock().batches += 1;
         entries.into_iter().for_each(|entry| self.store.write(Record::Append(Box::new(entry))));
         self.when_durable(callback);
         Ok(())

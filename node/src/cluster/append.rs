@@ -66,7 +66,16 @@ impl Cluster {
                 return Ok(Decided { reply: Err(Rejection::MembersChanged), at });
             }
         }
-        self.append(term, admit(command)?).await
+        let removed = match command.unwrapped().1 {
+            Command::Remove { node, .. } => Some(*node),
+            _ => None,
+        };
+        let decided = self.append(term, admit(command)?).await;
+        if let Some(node) = removed {
+            // Raft soon drops the node, which would then miss the commit of its removal.
+            self.links.spacing.expedite(node, self.env.clock.now());
+        }
+        decided
     }
 
     /// Appends a command to the local log as the leader of `term`, and waits until it is applied.

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::contact::Contacts;
 use super::idle::Idle;
-use crate::cluster::commit_notices::CommitNotices;
+use super::spacing::Spacing;
 use crate::cluster::encrypted;
 pub use crate::cluster::encrypted::Port;
 use crate::cluster::identity::Identity;
@@ -85,8 +85,8 @@ pub struct Links {
     pub idle: Idle,
     /// The last attempt to connect to each member.
     pub contacts: Contacts,
-    /// The members that wait for commits.
-    pub commit_notices: CommitNotices,
+    /// The times of Raft's messages to each member.
+    pub spacing: Spacing,
     /// Addresses of members that have moved and could not register that yet.
     moved: Mutex<BTreeMap<NodeId, Peer>>,
     /// Set when a member reports that this node was removed from both the cluster and Raft's membership.
@@ -101,6 +101,7 @@ impl Links {
         env: Env,
         identity: Identity,
         keys: KeyStore,
+        spacing: Spacing,
         limits: &Limits,
         supports: Level,
         view: watch::Receiver<View>,
@@ -109,7 +110,7 @@ impl Links {
             env,
             identity,
             handshake: limits.handshake,
-            commit_notices: CommitNotices::new(limits.busy_commits),
+            spacing,
             supports,
             view,
             kept: Mutex::default(),
@@ -373,6 +374,12 @@ impl Links {
     /// Returns whether a member votes, according to the applied entries.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
         self.view.borrow().membership.voter_ids().any(|voter| voter == node.0)
+    }
+
+    /// Returns the number of members that do not vote, according to the applied entries.
+    pub(super) fn non_voters(&self) -> usize {
+        let view = self.view.borrow();
+        view.state.members.len().saturating_sub(view.membership.voter_ids().count())
     }
 
     /// Overrides a member's registered address, or removes the override if `to` is `None`. Returns whether anything

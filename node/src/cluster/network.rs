@@ -20,10 +20,10 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 
-use super::commit_notices::coalesce;
-use super::heartbeats::Heartbeats;
 use super::links::{LinkError, Links, Port};
 use super::snapshot;
+use super::spacing::Recipient;
+use super::spacing::streams::{coalesce, with_gaps};
 use crate::env::Env;
 use crate::raft::machine::Snapshot;
 use crate::raft::rpc::{PeerClient, Stopped, context};
@@ -37,8 +37,6 @@ pub struct Network {
     pub links: Arc<Links>,
     /// This node, for error messages.
     pub me: NodeId,
-    /// The initial state of each member's heartbeats.
-    pub heartbeats: Heartbeats,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -53,12 +51,13 @@ impl RaftNetworkFactory<Types> for Network {
             node: node.clone(),
             client: None,
             dialling: None,
-            heartbeats: None,
+            recipient: self.links.spacing.recipient(NodeId(target)),
+            carries_heartbeats: false,
         }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Link {
-        Link { heartbeats: Some(self.heartbeats), ..self.new_client(target, node).await }
+        Link { carries_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -68,6 +67,8 @@ const DIAL_MAX: Duration = Duration::from_secs(1);
 /// Time-out of an append, which a member acknowledges once the entries are durable. With the heartbeat interval as the
 /// time-out, a member with slow fsyncs would receive the same entries repeatedly, in ever larger batches.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+type Append = AppendEntriesRequest<Types>;
 
 /// A member's replies to a stream of appends.
 type Replies<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
@@ -83,8 +84,8 @@ pub struct Link {
     /// The pending connection attempt and its start time. Over a slow link it can outlast the message that started it;
     /// the next message then uses it.
     dialling: Option<(Duration, oneshot::Receiver<Result<PeerClient, LinkError>>)>,
-    /// `None` unless this link carries the heartbeats.
-    heartbeats: Option<Heartbeats>,
+    recipient: Arc<Recipient>,
+    carries_heartbeats: bool,
 }
 
 fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<Types> {
@@ -142,6 +143,33 @@ impl Link {
             None => Err(late(limit)),
         }
     }
+
+    /// Applies the rules of [`spacing`](super::spacing) to a stream of appends.
+    fn space_out(&self, appends: impl Stream<Item = Append> + Send + Unpin + 'static) -> BoxStream<'static, Append> {
+        let (recipient, clock) = (self.recipient.clone(), self.env.clock.clone());
+        // The first append of a stream may be a probe.
+        let may_wait = move |(nth, append): &(usize, Append)| {
+            *nth > 0 && append.entries.is_empty() && recipient.may_delay_notice(clock.now())
+        };
+        let appends = coalesce(appends.enumerate(), self.env.clock.clone(), may_wait).map(|(_, append)| append);
+
+        let (recipient, clock) = (self.recipient.clone(), self.env.clock.clone());
+        let (links, target) = (self.links.clone(), self.target);
+        let gap_after = move |append: &Append| {
+            (reaches_commit(append) && !links.is_voter(target)).then(|| {
+                let (recipient, clock) = (recipient.clone(), clock.clone());
+                let sent = clock.now();
+                let non_voters = links.non_voters();
+                async move { recipient.leave_gap(&*clock, sent, non_voters).await }
+            })
+        };
+        with_gaps(appends.boxed(), gap_after).boxed()
+    }
+}
+
+/// Returns whether a member has every committed entry after this append.
+fn reaches_commit(append: &Append) -> bool {
+    append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id) >= append.leader_commit
 }
 
 /// Awaits `call`, and keeps the connection in `slot` only if a reply arrives. A new connection also survives a
@@ -178,19 +206,15 @@ impl RaftNetworkV2<Types> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let (links, clock, target) = (self.links.clone(), self.env.clock.clone(), self.target);
-        if let Some(heartbeats) = &mut self.heartbeats
-            && !heartbeats.admit(links.is_voter(target), clock.now())
-        {
-            // Without a reply, openraft records nothing about the member. The plain log levels hide its warning.
-            return Box::pin(async { Ok(stream::empty().boxed()) });
+        if !self.carries_heartbeats {
+            let appends = self.space_out(appends);
+            return stream_append_sequential(self, appends, option);
         }
-        // The first append of a stream may be a heartbeat or a probe.
-        let may_wait = move |(nth, append): &(usize, AppendEntriesRequest<Types>)| {
-            *nth > 0 && append.entries.is_empty() && links.commit_notices.may_wait(target, clock.now())
-        };
-        let appends = coalesce(appends.enumerate(), self.env.clock.clone(), may_wait).map(|(_, append)| append);
-        stream_append_sequential(self, appends.boxed(), option)
+        if self.links.is_voter(self.target) || self.recipient.admit_heartbeat(self.env.clock.now()) {
+            return stream_append_sequential(self, appends.boxed(), option);
+        }
+        // Without a reply, openraft records nothing about the member. The plain log levels hide its warning.
+        Box::pin(async { Ok(stream::empty().boxed()) })
     }
 
     async fn vote(

@@ -32,10 +32,11 @@ fn stopped(error: impl std::fmt::Display) -> Stopped {
 }
 
 impl PeerServer {
-    fn note_request(&self) {
+    /// Sends the calling member its appends at once, because it waits for them.
+    fn expedite(&self) {
         let Service { core, caller } = &self.0;
         if let Speaker::Node(member) = caller.speaker {
-            core.cluster.links.commit_notices.note_request(member, core.env.clock.now());
+            core.cluster.links.spacing.expedite(member, core.env.clock.now());
         }
     }
 }
@@ -73,12 +74,15 @@ impl Peer for PeerServer {
     }
 
     async fn propose(self, _: Context, command: Command) -> Result<Decided, NotNow> {
-        self.note_request();
-        Box::pin(self.0.core.cluster.propose_for(command, || self.0.caller.is_admitted())).await
+        self.expedite();
+        let decided = Box::pin(self.0.core.cluster.propose_for(command, || self.0.caller.is_admitted())).await;
+        // A slow commit outlasts the first call's effect.
+        self.expedite();
+        decided
     }
 
     async fn read_index(self, _: Context) -> Result<Option<LogId>, NotNow> {
-        self.note_request();
+        self.expedite();
         self.0.core.cluster.read_index_here().await
     }
 

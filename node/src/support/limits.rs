@@ -32,6 +32,9 @@ pub struct Limits {
     pub busy_copies: usize,
     /// Number of commits within one to two seconds from which a leader delays its notices. Only the simulation changes it.
     pub busy_commits: usize,
+    /// Gap between two appends to a member that does not vote, for each such member and up to a limit. Only the
+    /// simulation changes it.
+    pub gap_per_non_voter: Duration,
     /// Minimum size of a version that travels along a chain, and of a part that one of several holders sends, in bytes.
     /// Only the simulation changes it.
     pub large_bytes: u64,
@@ -110,6 +113,7 @@ impl Default for Limits {
             small_bytes: SMALL_BYTES_MAX,
             busy_copies: 64,
             busy_commits: 32,
+            gap_per_non_voter: Duration::from_millis(5),
             large_bytes: 8 << 20,
             log_part_bytes: 1 << 20,
             uses_patches: true,

@@ -291,6 +291,8 @@ fn spec(rng: &SplitMix) -> Spec {
             busy_copies: rng.one_of([0, 4]),
             large_bytes: rng.one_of([8 << 10, u64::MAX]),
             busy_commits: rng.one_of([0, 0, 1]),
+            // The clusters are small too, so some get the gaps of a large one.
+            gap_per_non_voter: Duration::from_millis(rng.one_of([5, 100])),
             log_part_bytes: 8 << 10,
             ..Limits::default()
         },

@@ -2,19 +2,24 @@
 //! lost simultaneously and replaced. Others are removed.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use cairn_store::id::NodeId;
+use cairn_store::meta::Command;
 
 use super::copies::{save_some, until_replicated_without};
 use super::members::{come_back, remove, until_off};
 use crate::cluster::Cluster;
 
 const VOTERS: usize = 5;
+/// Number of entries that the leader commits in sequence, while the batches are counted.
+const ENTRIES: u64 = 100;
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     until_voting(&cluster, &[]).await?;
     let names = save_some(&cluster).await?;
+    check_batches(&cluster).await?;
 
     // Lose a minority of the voters, including the leader, and one learner.
     let leader = cluster.leader().await?;
@@ -39,6 +44,28 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     until_voting(&cluster, &[]).await?;
     remove_isolated(&cluster).await?;
     until_replicated_without(&cluster, &names, &[]).await
+}
+
+/// Checks that the learners get a busy leader's entries in far fewer batches than the voters.
+async fn check_batches(cluster: &Cluster) -> anyhow::Result<()> {
+    let leader = cluster.leader().await?;
+    let voters = voters(cluster, &leader)?;
+    let mean_batches = |is_voter: bool| {
+        let machines = cluster.machines().iter().filter(|machine| voters.contains(&machine.name) == is_voter);
+        let batches: Vec<u64> = machines.map(|machine| machine.log.batches()).collect();
+        batches.iter().sum::<u64>() / batches.len() as u64
+    };
+    let (voters_before, learners_before) = (mean_batches(true), mean_batches(false));
+    for _ in 0..ENTRIES {
+        let committed = cluster.machine(&leader)?.send(|core| async move {
+            core.cluster.propose(Command::Tick, core.env.clock.now() + Duration::from_secs(10)).await
+        });
+        committed.await.context("the leader has stopped")???;
+    }
+    let of_voters = mean_batches(true) - voters_before;
+    let of_learners = mean_batches(false) - learners_before;
+    ensure!(2 * of_learners < of_voters, "{ENTRIES} entries took {of_learners} batches, and {of_voters} for a voter");
+    Ok(())
 }
 
 /// Removes a learner while it is cut off. No node notifies or contacts it afterwards, so it has to ask.
