@@ -238,6 +238,10 @@ fn adopt(context: &Context<'_>, saves: &mut Saves, here: Here) {
         saves.good.inherit(saves.version.filter(|_| !context.settings.managed));
         if let Some(head) = saves.version.filter(|_| is_edited) {
             saves.good.expect_edit(head);
+            // A doubtful state is not saved before the command starts.
+            if doubtful.is_some() {
+                saves.good.set_edit_saved(head.next());
+            }
         }
     }
 }

@@ -189,7 +189,7 @@ pub enum Here {
     Ours {
         /// The state's fingerprint if the command did not exit cleanly, in which case it may be partially written.
         doubtful: Option<Print>,
-        /// Whether the state was changed after the last save of a stop.
+        /// Whether the state was changed after the last save of a stop, or may have been emptied after a crash.
         is_edited: bool,
     },
     /// A state of this name that another node has since superseded.

@@ -132,7 +132,11 @@ impl Mark {
             // `rm -r DIR/*` leaves the hidden files.
             Some(left) if is_bare && !left.is_bare => Here::Outdated,
             Some(_) => Here::EDITED,
-            None => Here::ours((mark.held == Held::Running).then_some(print)),
+            None => Here::Ours {
+                doubtful: (mark.held == Held::Running).then_some(print),
+                // Without a saved stop, the command or a person may have removed the visible entries.
+                is_edited: is_bare && mark.left.is_none() && newest.is_some(),
+            },
         }
     }
 

@@ -70,6 +70,18 @@ fn directory_that_has_lost_its_visible_entries_during_a_stop_is_outdated() {
     assert_eq!(judge(true, 7, true), Here::ours(None));
 }
 
+#[test]
+fn directory_without_visible_entries_after_a_crash_counts_as_edited() {
+    let seen = Words(&["epoch=1", "head=9"]).seen().unwrap();
+    let mark = Words(&["mark=running"]).mark().unwrap();
+    let print = Print { file: 1, content: 8, sure: true };
+    for is_bare in [false, true] {
+        let found = Found::State { digest: None, print, is_bare };
+        let here = Mark::judge(Some(&mark), found, Some(&seen), Some(Digest([7; 32])));
+        assert_eq!(here, Here::Ours { doubtful: Some(print), is_edited: is_bare });
+    }
+}
+
 #[derive(Default)]
 struct Script {
     machine: Option<Machine>,
@@ -284,6 +296,7 @@ impl Words<'_> {
             "foreign" => Here::Foreign,
             "finished" => Here::ours(None),
             "edited" => Here::EDITED,
+            "bare" => Here::Ours { doubtful: self.print(), is_edited: true },
             "doubtful" => Here::ours(self.print().or(Some(Print { file: 1, content: 1, sure: true }))),
             other => panic!("{other}"),
         }
