@@ -38,8 +38,8 @@ use cairn_client_host::linux::{Application, End, run_agent};
 use cairn_client_host::local_node::Home;
 use cairn_client_host::note::Notes;
 use cairn_client_host::state::StatePath;
-use cairn_client_protocol::api::Code;
 use cairn_client_protocol::api::agent::SendReport;
+use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::globals::Globals;
@@ -182,7 +182,7 @@ fn create(state: &StatePath) -> Result<(), Report> {
         .map_err(Report::io("cannot create the volume"))
 }
 
-/// Sets the class's retention at the start of each run. Also records that the previous owner has left, because the
+/// Gives the name the class's retention at the start of a run. Also records that the previous owner has left, because the
 /// cluster would miss it as a standby.
 async fn record_runs(client: &Client, spec: &Spec, plugin: &Plugin) -> Infallible {
     let retention = spec.parameters.retention;
@@ -197,11 +197,19 @@ async fn record_runs(client: &Client, spec: &Spec, plugin: &Plugin) -> Infallibl
             }
         }
         if retention != Retention::default()
-            && let Err(error) = client.set_rule(&spec.name, Rule::Retention(retention)).await
+            && let Err(error) = set_first_retention(client, &spec.name, retention).await
         {
             plugin.warn(Reason::AgentFailed, format!("cannot set the retention: {error}; run `cairn retain`"));
         }
     }
+}
+
+/// Keeps the rules of a name that has some. Replacing an operator's rules would delete the versions that only they keep.
+async fn set_first_retention(client: &Client, name: &Name, retention: Retention) -> Result<(), Error> {
+    if client.steering(name).await?.rules.retention == Retention::default() {
+        client.set_rule(name, Rule::Retention(retention)).await?;
+    }
+    Ok(())
 }
 
 /// Frees the space first, because the node may need it for the release.

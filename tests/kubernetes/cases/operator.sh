@@ -11,6 +11,7 @@ case_apps_history_and_rollback() {
     await_save app
     version=$(in_driver 3 cairn -o json history "$name" | jq '[.versions[].version] | max')
     expect "the retention" "$(segment "$name" .retain.daily)" 7
+    quietly in_driver 3 cairn retain "$name" --daily 30
     write_note app bad
     move_app app 2
     expect_note app bad
@@ -20,6 +21,7 @@ case_apps_history_and_rollback() {
     await_claim_event app Restarting 'rolled back'
     await "the pod is replaced" is_replaced app-0 "$uid"
     expect_note app good
+    expect "the operator's retention" "$(segment "$name" .retain.daily)" 30
 }
 
 case_static_volume() {
