@@ -34,7 +34,7 @@ pub fn explain(name: &Name, error: Failed) -> Error {
         Failed::Unreadable { .. } | Failed::Broken { .. } => {
             (Code::Corrupt, "see `cairn global verify URL`, and bring the damaged objects back".into())
         }
-        Failed::NoVersion => (Code::NotFound, format!("check the URL, and see `cairn history {name} --from URL`")),
+        Failed::NoVersion => (Code::NotFound, format!("list its versions with `cairn history {name} --from URL`")),
         Failed::Unconditional => (Code::Invalid, "use a store that supports If-Match and If-None-Match".into()),
     };
     Error::new(code, message).hint(hint)
