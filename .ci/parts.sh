@@ -250,11 +250,11 @@ part_torch() {
     "$(dirname "$(command -v torchrun)")/python" -m venv --system-site-packages "$tools"
     "$tools/bin/pip" install --quiet pytest transformers accelerate lightning pandas pyarrow
     [ "$EUID" != 0 ] || need sbatch slurm-wlm
-    PATH=$programs:$PATH "$tools/bin/python" -m pytest -p no:cacheprovider client/python/tests/{training,test_fsspec.py} "$@"
+    PATH=$programs:$PATH "$tools/bin/python" -m pytest -rfEs -p no:cacheprovider client/python/tests/{training,test_fsspec.py} "$@"
     if command -v micromamba > /dev/null; then
         [ -x "$tools-oldest/bin/pytest" ] ||
             micromamba create -q -y -p "$tools-oldest" --override-channels -c conda-forge 'pytorch=2.4=cpu_generic*' pytest
-        PATH=$programs:$PATH "$tools-oldest/bin/pytest" -p no:cacheprovider client/python/tests/training/test_{checkpoint,ranks}.py
+        PATH=$programs:$PATH "$tools-oldest/bin/pytest" -rfEs -p no:cacheprovider client/python/tests/training/test_{checkpoint,ranks}.py
     else
         echo "SKIPPED: installing the oldest torch needs micromamba" >&2
     fi
