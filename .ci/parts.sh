@@ -187,6 +187,13 @@ part_databases() {
     tests/databases.sh "$programs"
 }
 
+part runbooks "the operator's runbooks as they are written, on machines with the package" \
+    "$packaged node/src/bin docs/operations.md docs/global-storage.md tests/runbooks.sh"
+part_runbooks() {
+    build cairn cairnd
+    tests/runbooks.sh "$programs"
+}
+
 part services 'programs, units and containers as services, on machines that fail' \
     "$host $packaged client/agent client/service tests/services"
 part_services() {

@@ -1,9 +1,9 @@
-//! Runs the shell commands of a document verbatim.
+//! Runs shell commands as a user types them: those of a document verbatim, or a script of the tests.
 
 use std::path::Path;
 use std::process::Command;
 
-use crate::bins::forget_package;
+use crate::bins::{self, forget_package};
 use crate::run::Run;
 
 /// Joins the shell blocks of `text` into one script. Panics if there are fewer than `least`.
@@ -28,6 +28,20 @@ pub fn run(script: &str, environment: &[(&str, String)]) -> Run {
     forget_package(&mut command);
     command.envs(environment.iter().map(|(key, value)| (*key, value.as_str())));
     Run::of(&mut command)
+}
+
+/// Works like [`run`], with both programs on `PATH` and the functions of `walk.sh`. Background jobs end with the script.
+pub fn run_installed(script: &str, environment: &[(&str, String)]) -> Run {
+    let path = ("PATH", format!("{}:{}", bins::folder().display(), std::env::var("PATH").unwrap_or_default()));
+    run(&format!("{}\n{script}", include_str!("walk.sh")), &[environment, &[path]].concat())
+}
+
+/// Panics unless `output` has each of `texts`, in this order.
+pub fn assert_in_order(output: &str, texts: &[&str]) {
+    let mut rest = output;
+    for text in texts {
+        (_, rest) = rest.split_once(text).unwrap_or_else(|| panic!("{text:?} is missing or out of order: {output}"));
+    }
 }
 
 fn isolated() -> Vec<&'static str> {

@@ -353,17 +353,9 @@ fn the_default_configuration_is_accepted(release: Release) {
 /// The commands of the runbook upgrade a cluster that the released programs have made and used.
 fn the_runbook_upgrades_a_used_cluster_and_every_version_loads(release: Release) {
     let Some(old) = release.program("cairnd") else { return };
-    let manual = include_str!("../../../docs/operations.md");
-    let block = |defining: &str| {
-        let mut blocks = manual.split("```sh\n").filter_map(|block| block.split("```").next());
-        blocks.find(|block| block.contains(defining)).unwrap_or_else(|| panic!("the runbook defines no {defining}"))
-    };
-    let pid = block("pid() {").lines().find(|line| line.starts_with("pid() {")).unwrap();
-    let script = format!("{pid}\n{}\n{}", block("upgrade() {"), include_str!("upgrade.sh"));
-    let directory = |program: &Path| program.parent().unwrap().display().to_string();
-    let path = format!("{}:{}", directory(&bins::cairnd()), std::env::var("PATH").unwrap_or_default());
-    let variables = [("PATH", path), ("OLD", directory(&old)), ("BASE_PORT", ports::reserve(15).start.to_string())];
-    let output = walk::run(&script, &variables).expect(0).text();
+    let directory = old.parent().unwrap().display().to_string();
+    let variables = [("OLD", directory), ("BASE_PORT", ports::reserve(15).start.to_string())];
+    let output = walk::run_installed(include_str!("upgrade.sh"), &variables).expect(0).text();
     for expected in ["The upgrade is finished", "every version loads"] {
         assert!(output.contains(expected), "{expected:?} is missing: {output}");
     }

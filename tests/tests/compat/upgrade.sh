@@ -1,5 +1,4 @@
-# Part of upgrade.rs, which defines `pid` and `upgrade` as docs/operations.md does. OLD holds the programs of a release.
-trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT
+# Part of upgrade.rs. OLD holds the programs of a release.
 DIR=$(mktemp -d)
 STATES=$(mktemp -d)
 export CAIRN_GLOBAL_URL="file://$(mktemp -d)"

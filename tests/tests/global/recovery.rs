@@ -1,5 +1,5 @@
 //! After the loss of all nodes, a new cluster recovers from global storage, using either the manifests alone or a
-//! metadata backup. Also runs the runbook in `docs/global-storage.md` verbatim.
+//! metadata backup.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_tests::store::{self, Tiered};
 use cairn_tests::wait::until;
-use cairn_tests::{Cluster, Run, bins, files, walk};
+use cairn_tests::{Cluster, Run, files, walk};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -251,25 +251,15 @@ fn second_restore_starts_above_the_given_epoch() {
 }
 
 #[test]
-fn global_storage_runbook_runs_as_written() {
-    let document = include_str!("../../../docs/global-storage.md");
-    let section = document.split("\n## ").find(|section| section.starts_with("Restore after losing every node"));
-    let runbook = walk::blocks(section.expect("the section"), 6);
-    let programs = bins::cairn().parent().unwrap().to_owned();
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-    // Stop the nodes that the runbook starts in the background.
-    let cleanup = "trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT";
-    let output = walk::run(&format!("{cleanup}\n{runbook}"), &[("PATH", path)]).expect(0).text();
-    let mut rest = output.as_str();
-    for expected in [
+fn lost_cluster_is_restored_from_its_manifests() {
+    let output = walk::run_installed(include_str!("recovery.sh"), &[]).expect(0).text();
+    let expected = [
         "revision",
         "would restore 2 segments",
         "restored 2 segments",
         "every version has a good copy",
         "the recovery has ended",
         "claimed",
-    ] {
-        let at = rest.find(expected).unwrap_or_else(|| panic!("{expected:?} is missing or out of order: {output}"));
-        rest = &rest[at + expected.len()..];
-    }
+    ];
+    walk::assert_in_order(&output, &expected);
 }

@@ -1,15 +1,10 @@
-//! Runs the runbooks of `docs/operations.md` verbatim.
+//! Rehearses the runbooks on a local cluster. `tests/runbooks.sh` runs them verbatim, on machines with the package.
 
-use cairn_tests::{bins, walk};
+use cairn_tests::walk;
 
 #[test]
-fn operations_runbooks_run_as_written() {
-    let runbooks = walk::blocks(include_str!("../../../docs/operations.md"), 15);
-    let programs = bins::cairn().parent().unwrap().to_owned();
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
-    // Stop the nodes that the runbooks start in the background.
-    let cleanup = "trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT";
-    let output = walk::run(&format!("{cleanup}\n{runbooks}"), &[("PATH", path)]).expect(0).text();
+fn runbooks_work_on_a_local_cluster() {
+    let output = walk::run_installed(include_str!("operations.sh"), &[]).expect(0).text();
     let expected = [
         "node s3 has joined cluster",
         "n2 can be stopped now",
@@ -33,9 +28,5 @@ fn operations_runbooks_run_as_written() {
         "the recovery has ended",
         "127.0.0.2:7426",
     ];
-    let mut rest = output.as_str();
-    for expected in expected {
-        let at = rest.find(expected).unwrap_or_else(|| panic!("{expected:?} is missing or out of order: {output}"));
-        rest = &rest[at + expected.len()..];
-    }
+    walk::assert_in_order(&output, &expected);
 }

@@ -3,15 +3,14 @@
 use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use cairn_tests::bucket::Bucket;
 use cairn_tests::store::below;
-use cairn_tests::{Run, bins, files, walk};
+use cairn_tests::{Run, files, walk};
 
 use super::{load, save, start};
 
 #[test]
 fn example_of_the_manual_runs_as_written() {
     let script = walk::blocks(include_str!("../../../../docs/bucket.md"), 3);
-    let path = format!("{}:{}", bins::folder().display(), std::env::var("PATH").unwrap());
-    let output = walk::run(&format!("cd \"$TMPDIR\"\n{script}"), &[("PATH", path)]).expect(0).text();
+    let output = walk::run_installed(&format!("cd \"$TMPDIR\"\n{script}"), &[]).expect(0).text();
     for expected in ["2 data/runs", "1 earlier/runs", "intact"] {
         assert!(output.contains(expected), "{expected:?} is missing: {output}");
     }
