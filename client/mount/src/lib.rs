@@ -11,6 +11,13 @@
 //! never access the mount. After a SIGKILL, the accessing thread would wait forever for the serving threads, and keep
 //! the connection open.
 //!
+//! `docs/agent.md` lists the differences from the file system below. These further ones hardly concern a program:
+//!
+//! - On a full disk, a store into a mapped hole stops the program when the page is written back, and not with SIGBUS.
+//! - Once deleted open files take half of the agent's descriptors, creating, renaming and deleting fail with `ENFILE`.
+//! - A write clears the set-group-id bit of a non-executable file, even for a supplementary member of its group.
+//! - On overlayfs, hard links of a lower layer become separate files at the mount, and not at their first change.
+//!
 //! | Module | Job |
 //! |---|---|
 //! | `attach`, `mountinfo` | mount, find, abort and unmount |
