@@ -147,6 +147,11 @@ fn no_acknowledged_record_is_lost_with_a_machine() {
     assert_eq!(results.iter().filter(|(_, (_, has_passed))| *has_passed).count(), chosen.len());
 }
 
+/// Gives the private mount namespace a `/dev/fuse` for all users. On a host without udev, only root may open that device.
+const OWN_FUSE_DEVICE: &str = r#"if [ "$(stat -c %a /dev/fuse)" != 666 ]; then
+    mkdir dev; mount -t tmpfs dev dev; mknod -m 666 dev/fuse c 10 229; mount --bind dev/fuse /dev/fuse
+fi"#;
+
 /// Runs `test` for one program in private namespaces. Also returns whether it has passed.
 fn run_apart(test: &str, name: &str, losses: usize, flags: &str) -> (Tally, bool) {
     let root = tempfile::tempdir().unwrap();
@@ -154,7 +159,9 @@ fn run_apart(test: &str, name: &str, losses: usize, flags: &str) -> (Tally, bool
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]);
     // The shell reaps orphans. PostgreSQL would take a zombie for a running server.
-    command.args(["sh", "-c", r#""$@" >&2; exit"#, "sh"]).arg(env::current_exe().unwrap());
+    command
+        .args(["sh", "-ec", &format!(r#"{OWN_FUSE_DEVICE}; "$@" >&2; exit"#), "sh"])
+        .arg(env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture", "--quiet"]).current_dir(&root);
     command.env(ROOT_VARIABLE, root.path()).env(RUNTIME_VARIABLE, root.path().join("run"));
     command.env(PROGRAMS_VARIABLE, name).env(LOSSES_VARIABLE, losses.to_string()).env(FLAGS_VARIABLE, flags);
