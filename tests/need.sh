@@ -3,6 +3,8 @@ need() {
     command -v "$1" >/dev/null 2>&1 && return
     printf 'installing %s\n' "$2" >&2
     (
+        # Checks may run side by side, and apt refuses a second caller.
+        flock --wait 900 9 || { echo "another check has been installing packages for 15 minutes" >&2; exit 1; }
         # Debian starts the servers that it installs, unless this file forbids it. The tests start their own.
         policy=/usr/sbin/policy-rc.d
         if [ ! -e $policy ]; then
@@ -10,7 +12,7 @@ need() {
             printf '#!/bin/sh\nexit 101\n' > $policy && chmod 755 $policy
         fi
         apt-get update -qq && apt-get install -y -qq "$2" >/dev/null
-    )
+    ) 9< /etc/apt
 }
 
 # `want PROGRAM PACKAGE` takes a program that Debian lacks from conda-forge, if micromamba is installed, and adds it to
