@@ -72,7 +72,8 @@ kinds!(
 
 /// Rejections that random runs never or rarely reach, each with the reason. The store's golden scripts and limit
 /// tests cover them.
-pub const UNMET: [(&str, &str); 15] = [
+pub const UNMET: [(&str, &str); 16] = [
+    ("NotFounded", "a node serves no request before the cluster exists; the scenario `founding` checks that"),
     ("TooManyNodes", "needs a thousand members"),
     ("TooManyCopies", "needs a thousand lost copies of a version"),
     ("TooManyPins", "needs 64 pinned versions of a segment"),
