@@ -5,7 +5,7 @@
 #
 # The agent starts the application, so the application's image must contain `cairn`:
 #
-#   COPY --from=example.com/cairn:0.4.0 /usr/bin/cairn /usr/local/bin/
+#   COPY --from=example.com/cairn:0.5.0 /usr/bin/cairn /usr/local/bin/
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -91,7 +91,7 @@ spec:
         # Without probes, both pods are ready. If the application serves requests, add a readinessProbe on its port.
         # The standby does not run the application, so it then receives no requests.
         - name: app
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           command: [/bin/sh, /scripts/run.sh]
           env:
             - name: NAME

@@ -58,7 +58,7 @@ spec:
                   app.kubernetes.io/component: executor
       initContainers:
         - name: member
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           command: [/bin/sh, /etc/cairn/member.sh]
           env: &env
             - name: SEEDS
@@ -99,7 +99,7 @@ spec:
               readOnly: true
       containers:
         - name: cairnd
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           command: [/bin/sh, /etc/cairn/start.sh]
           env: *env
           ports:

@@ -33,7 +33,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: found
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           command: [/bin/sh, /etc/cairn/found.sh]
           env:
             - name: SEEDS

@@ -12,4 +12,4 @@ resources:
 images:
   - name: example.com/cairn
     newName: example.com/cairn # your registry
-    newTag: 0.4.0
+    newTag: 0.5.0

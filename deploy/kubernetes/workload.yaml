@@ -201,7 +201,7 @@ spec:
                   app.kubernetes.io/name: counter
       initContainers:
         - name: restore
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           command: [/bin/sh, /scripts/restore.sh]
           env: &cairn
             - name: NAME
@@ -244,7 +244,7 @@ spec:
               mountPath: /var/lib/cairn/segments
               readOnly: true
         - name: saver
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           # Makes this container a sidecar, which runs until the application has exited. Requires Kubernetes 1.29 or
           # newer.
           restartPolicy: Always
@@ -256,7 +256,7 @@ spec:
       containers:
         - name: app
           # Your image. It needs no knowledge of Cairn and has no access to the socket or the copies.
-          image: example.com/cairn:0.4.0
+          image: example.com/cairn:0.5.0
           command: [/bin/sh, /scripts/counter.sh]
           env:
             - name: STATE
