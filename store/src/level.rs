@@ -6,6 +6,7 @@
 //! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies; rules, orders and labels of versions |
 //! | 4 | 0.3.0 | version 3 of `node.toml`; patches, on disk and between members; measured space; retention during an upload; applications; retention when its rules change; a bound on removed segments; a directory as the first version of any name |
 //! | 5 | 0.4.0 | version 4 of `node.toml`; the removal of a segment that depends on its newest version; commit logs |
+//! | 6 | 0.5.0 | version 5 of `node.toml` |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a
@@ -27,6 +28,8 @@ impl Level {
     pub const SECOND: Self = Self(3);
     /// The level of release 0.3.0.
     pub const THIRD: Self = Self(4);
+    /// The level of release 0.4.0.
+    pub const FOURTH: Self = Self(5);
     /// The level from which a cluster has keys.
     pub const KEYS: Self = Self(3);
     /// The level from which a version that is a single file has attributes.
@@ -58,7 +61,7 @@ impl Level {
     /// The level from which the outages of a node add up.
     pub const OUTAGES: Self = Self(5);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
 
     /// Returns the highest level that a release supports. Newer releases are assumed to support the same as this
     /// build.
@@ -68,6 +71,7 @@ impl Level {
             (Some(0), Some(..=1)) => Self::FIRST,
             (Some(0), Some(2)) => Self::SECOND,
             (Some(0), Some(3)) => Self::THIRD,
+            (Some(0), Some(4)) => Self::FOURTH,
             _ => Self::NEWEST,
         }
     }
@@ -79,6 +83,7 @@ impl Level {
             Self(3) => "0.2.0",
             Self(4) => "0.3.0",
             Self(5) => "0.4.0",
+            Self(6) => "0.5.0",
             _ => "a later release",
         }
     }
@@ -103,8 +108,8 @@ mod tests {
 
     #[test]
     fn programs_support_the_levels_of_their_release() {
-        let released = [("0.1.0", 2), ("0.1.7", 2), ("0.2.0", 3), ("0.2.9", 3), ("0.3.0", 4)];
-        for (version, level) in released.into_iter().chain([("0.4.0-rc.1", 5), ("1.2.0", 5), ("", 5)]) {
+        let released = [("0.1.0", 2), ("0.1.7", 2), ("0.2.0", 3), ("0.2.9", 3), ("0.3.0", 4), ("0.4.0", 5)];
+        for (version, level) in released.into_iter().chain([("0.5.0-rc.1", 6), ("1.2.0", 6), ("", 6)]) {
             assert_eq!(Level::of_program(version), Level(level), "{version}");
         }
         assert_eq!(Level::of_program(env!("CARGO_PKG_VERSION")), Level::NEWEST);

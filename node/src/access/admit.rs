@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(admit_first(&First::Greeting(Greeting::Client), &me, &view), Ok(Speaker::Client));
         let refused = admit_first(&old, &me, &view).unwrap_err();
         assert_eq!(refused.code, RefusalCode::Protocol);
-        assert_eq!(refused.message, "this cluster needs cairnd 0.4.0 or newer on every node");
+        assert_eq!(refused.message, "this cluster needs cairnd 0.5.0 or newer on every node");
 
         let mut later = Introduction::member(cluster(1), Level(9), from, to);
         later.program = "0.9\n.0".into();

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Newest version of the file that this build reads. All versions have the same fields. Each level has its own
 /// version, which keeps older releases from opening a data directory whose log or snapshot they cannot read.
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 /// The version that every release reads.
 const FIRST_VERSION: u32 = 1;
 
@@ -86,6 +86,7 @@ fn version_at(level: Level) -> u32 {
         Level(..=2) => FIRST_VERSION,
         Level(3) => 2,
         Level(4) => 3,
+        Level(5) => 4,
         _ => VERSION,
     }
 }
@@ -111,7 +112,7 @@ mod tests {
         let text = identity().to_toml().unwrap();
         assert_eq!(text, include_str!("../../fixtures/node-v1.toml"), "a change needs a new version");
         assert_eq!(Identity::from_toml(&text).unwrap(), identity());
-        for (level, version) in [(3, "version = 2"), (4, "version = 3"), (5, "version = 4")] {
+        for (level, version) in [(3, "version = 2"), (4, "version = 3"), (5, "version = 4"), (6, "version = 5")] {
             let raised = identity().to_toml_at(Level(level)).unwrap();
             assert_eq!(raised, text.replace("version = 1", version));
             assert_eq!(Identity::from_toml(&raised).unwrap(), identity());
@@ -120,9 +121,9 @@ mod tests {
 
     #[test]
     fn file_has_the_version_of_its_level_and_of_lower_ones() {
-        for written in 2..=5 {
+        for written in 2..=6 {
             let text = identity().to_toml_at(Level(written)).unwrap();
-            for level in 2..=5 {
+            for level in 2..=6 {
                 assert_eq!(has_version_of(&text, Level(level)), level <= written, "{text} at level {level}");
             }
         }
@@ -133,8 +134,8 @@ mod tests {
         let text = identity().to_toml().unwrap();
         let edited = text.replace("node = 3", "node = 4");
         assert!(matches!(Identity::from_toml(&edited), Err(IdentityError::Checksum)));
-        let newer = text.replace("version = 1", "version = 5");
-        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(5))));
+        let newer = text.replace("version = 1", "version = 6");
+        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(6))));
         assert!(matches!(Identity::from_toml("version = "), Err(IdentityError::Damaged(_))));
     }
 }

@@ -102,14 +102,14 @@ fn data_of_a_newer_release_is_refused_and_left_unchanged() {
 
     let newer = String::from_utf8(identity)
         .unwrap()
-        .replace("version = 1", "version = 5")
-        .replace("version = 4", "version = 5");
+        .replace("version = 1", "version = 6")
+        .replace("version = 5", "version = 6");
     fs::write(data.join("node.toml"), &newer).unwrap();
     for command in ["start", "init"] {
         refused(
             &run(&[command, "--config", config_path]),
             1,
-            &["version 5", "a newer cairnd", "nothing was changed"],
+            &["version 6", "a newer cairnd", "nothing was changed"],
         );
     }
     assert_eq!(fs::read_to_string(data.join("node.toml")).unwrap(), newer);

@@ -271,7 +271,7 @@ fn member_with_an_older_release_is_refused_with_the_required_version() {
         socket.write_all(&frame(&Greeting::Node { cluster: id, from, to })).unwrap();
         let refusal = receive::<Welcome>(socket.as_mut()).unwrap().0.unwrap_err();
         assert_eq!(refusal.code, RefusalCode::Protocol);
-        assert!(refusal.message.contains("needs cairnd 0.4.0 or newer"), "{refusal}");
+        assert!(refusal.message.contains("needs cairnd 0.5.0 or newer"), "{refusal}");
         assert_closed(socket.as_mut(), "an older release");
     }
 }

@@ -41,7 +41,7 @@ fn a_snapshot_of_a_higher_level_is_refused_with_the_release_to_install() {
     let state = State { level: Level(Level::NEWEST.0 + 1), ..state() };
     let written: Vec<u8> = state.records().flat_map(Result::unwrap).collect();
     let refused = State::read(&mut &written[..]).unwrap_err().to_string();
-    assert_eq!(refused, "the cluster is at level 6, this build supports up to 5: install a newer release");
+    assert_eq!(refused, "the cluster is at level 7, this build supports up to 6: install a newer release");
 }
 
 #[track_caller]
