@@ -5,7 +5,7 @@
 #   export CAIRN_RELEASED=DIR
 set -euo pipefail
 
-declare -A commits=([0.1.0]=693bb4c [0.2.0]=7556ba82 [0.3.0]=dcadb006)
+declare -A commits=([0.1.0]=693bb4c [0.2.0]=7556ba82 [0.3.0]=dcadb006 [0.4.0]=f2ed6c9e)
 
 fail() { echo "$1" >&2; exit 2; }
 

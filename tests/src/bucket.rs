@@ -61,7 +61,7 @@ impl Bucket {
         command
     }
 
-    /// Runs [`Bucket::command`]. No release has these forms of the commands, so their JSON keys are not compared.
+    /// Runs [`Bucket::command`]. These forms of the commands print other JSON keys, so none are compared.
     pub fn cairn(&self, line: &str) -> Run {
         self.command(line).output().expect("cairn starts").into()
     }

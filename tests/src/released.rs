@@ -32,8 +32,10 @@ pub const V0_1_0: Release = Release { version: "0.1.0", level: 2, has_keys: fals
 pub const V0_2_0: Release = Release { version: "0.2.0", level: 3, has_keys: true };
 /// Release 0.3.0.
 pub const V0_3_0: Release = Release { version: "0.3.0", level: 4, has_keys: true };
+/// Release 0.4.0.
+pub const V0_4_0: Release = Release { version: "0.4.0", level: 5, has_keys: true };
 /// All releases, oldest first.
-pub const RELEASES: [Release; 3] = [V0_1_0, V0_2_0, V0_3_0];
+pub const RELEASES: [Release; 4] = [V0_1_0, V0_2_0, V0_3_0, V0_4_0];
 
 static KEYS: LazyLock<Vec<(Release, String)>> = LazyLock::new(|| list("json.txt"));
 
@@ -44,6 +46,7 @@ macro_rules! test_each_release {
         $crate::test_each_release!(of_0_1_0 = V0_1_0: $($test),+);
         $crate::test_each_release!(of_0_2_0 = V0_2_0: $($test),+);
         $crate::test_each_release!(of_0_3_0 = V0_3_0: $($test),+);
+        $crate::test_each_release!(of_0_4_0 = V0_4_0: $($test),+);
     };
     ($module:ident = $release:ident: $($test:ident),+) => {
         mod $module {

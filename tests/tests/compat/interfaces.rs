@@ -2,7 +2,8 @@
 //! configuration. The lists are in `tests/released/VERSION/`; lines may be added there, never changed or removed.
 //!
 //! [`Run::json`] compares every document that any test reads with the list of keys. Here each command prints one, except
-//! `bench`, `demo`, `global backup`, `access close` and `access rotate`, which have tests of their own.
+//! `bench`, `demo`, `global backup`, `access close` and `access rotate`, which have tests of their own, and the
+//! commands for services and histories, which [`released_data`](super::released_data) runs.
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read};
@@ -12,7 +13,7 @@ use std::process::{Command, Stdio};
 
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::http::{self, request};
-use cairn_tests::released::{assert_keys, list};
+use cairn_tests::released::{V0_3_0, V0_4_0, assert_keys, list};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, Run, Shared, bins, files, prepared, store};
 use rustix::process::{Pid, Signal, kill_process};
@@ -298,7 +299,9 @@ fn nested_lines(yaml: &str) -> Vec<String> {
 #[test]
 fn every_value_of_the_chart_has_its_default() {
     let values = nested_lines(include_str!("../../../deploy/helm/cairn/values.yaml"));
-    for value in nested_lines(include_str!("../../released/0.3.0/values.yaml")) {
-        assert!(values.contains(&value), "0.3.0 had the value {value}");
+    for release in [V0_3_0, V0_4_0] {
+        for value in nested_lines(&std::fs::read_to_string(release.path("values.yaml")).unwrap()) {
+            assert!(values.contains(&value), "{release} had the value {value}");
+        }
     }
 }

@@ -5,16 +5,19 @@
 //! and `tier` (global storage). From 0.2.0 on, the cluster is closed, `web.key` is the key of a client, and the only
 //! copy of one version is in the journal. [`patched`] describes what 0.3.0 has added.
 //! [`data_dir`](crate::compat::data_dir) tests further data directories.
+//!
+//! From 0.4.0 on, [`agents`] opens marks and a commit log, [`histories`] a bucket, and [`units`] the files of a service.
 
+mod agents;
+mod fixture;
+mod histories;
 mod patched;
+mod units;
 
-use std::fs::{self, File, Permissions};
-use std::os::fd::OwnedFd;
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
-use std::sync::Mutex;
+use std::path::Path;
 
-use cairn_client_files::tree::{pack, unpack};
 use cairn_store::level::Level;
 use cairn_tests::released::Release;
 use cairn_tests::store::{self, Tiered};
@@ -22,7 +25,7 @@ use cairn_tests::{Cluster, Run, files, prepared, run, test_each_release};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::compat::data_dir::LEFT_OUT;
+use fixture::{copy, copy_node, unpacked};
 
 const FIXTURE: &str = "data.tar";
 
@@ -36,9 +39,9 @@ const JOURNALLED: (&str, u64, u64) = ("old/journalled", 4, 3000);
 test_each_release!(data_directory_and_global_storage_open, new_cluster_restores_a_backup);
 
 /// Writes the fixture of a release that has none, using its programs.
-fn write_fixture(release: Release) {
-    let Some((cairnd, cairn)) = release.programs() else { return };
-    let (dir, left) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+fn write_fixture(release: Release, content: &Path) {
+    let (cairnd, cairn) = release.programs().unwrap();
+    let dir = TempDir::new().unwrap();
     let tier = dir.path().join("tier");
     fs::create_dir(&tier).unwrap();
     prepared::configure(dir.path(), 1, 0, &[("n1", "global.url", &store::url_of(&tier))]);
@@ -56,7 +59,7 @@ fn write_fixture(release: Release) {
     run("pin old/pinned --version 1");
     run("claim old/leased --lease 1h");
     run("retain old/pinned --daily 7");
-    fs::write(left.path().join("web.key"), run("key new web --on old")["key"].as_str().unwrap()).unwrap();
+    fs::write(content.join("web.key"), run("key new web --on old")["key"].as_str().unwrap()).unwrap();
     patched::save_image(&cluster, &cairn);
     run("meta backup backup");
     patched::begin_stack(&cluster);
@@ -65,37 +68,16 @@ fn write_fixture(release: Release) {
     let (name, seed, size) = JOURNALLED;
     files::random(&scratch, "bytes", size, seed);
     let saved = run(&format!("save {name} bytes --replicas 0 --archive never"));
-    patched::add_note_and_kill(&cluster);
+    patched::add_patch_and_kill(&cluster);
     assert!(!cluster.journal("n1").is_empty());
     // The files of a copy in the journal are not synced, so a power cut can lose them.
-    let copy = cluster.copy_on("n1", saved["digest"].as_str().unwrap()).unwrap();
-    fs::remove_file(copy.with_extension("toc")).unwrap();
-    fs::remove_file(copy).unwrap();
+    let journalled = cluster.copy_on("n1", saved["digest"].as_str().unwrap()).unwrap();
+    fs::remove_file(journalled.with_extension("toc")).unwrap();
+    fs::remove_file(journalled).unwrap();
 
-    for (from, to) in
-        [(node.dir.clone(), "n1"), (store::folder(&cluster), "tier"), (scratch.join("backup"), "backup")]
-    {
-        let copied = Command::new("cp").arg("-a").arg(from).arg(left.path().join(to)).status().unwrap();
-        assert!(copied.success());
-    }
-    for name in LEFT_OUT {
-        let _ = fs::remove_file(left.path().join("n1").join(name));
-    }
-    let fixture = release.path(FIXTURE);
-    pack(left.path(), &File::create(&fixture).unwrap(), &fixture, &mut |_| Ok(())).unwrap();
-}
-
-/// Unpacks the fixture. If it is missing and `UPDATE_FIXTURE` is set, writes it first.
-fn unpacked(release: Release) -> TempDir {
-    static WRITING: Mutex<()> = Mutex::new(());
-    let _writing = WRITING.lock();
-    if std::env::var_os("UPDATE_FIXTURE").is_some() && !release.path(FIXTURE).exists() {
-        write_fixture(release);
-    }
-    let dir = TempDir::new().unwrap();
-    let root: OwnedFd = File::open(dir.path()).unwrap().into();
-    unpack(&mut File::open(release.path(FIXTURE)).unwrap(), &root, dir.path()).unwrap();
-    dir
+    copy_node(&cluster, content);
+    copy(&store::folder(&cluster), &content.join("tier"));
+    copy(&scratch.join("backup"), &content.join("backup"));
 }
 
 /// Loads and compares every version. `from` holds the flags that select the source.
@@ -133,7 +115,7 @@ fn assert_closed_and_journalled(cluster: &Cluster) {
 }
 
 fn data_directory_and_global_storage_open(release: Release) {
-    let dir = unpacked(release);
+    let dir = unpacked(release, FIXTURE, write_fixture);
     let url = store::url_of(&dir.path().join("tier"));
     let cluster = Tiered { nodes: 1, storage: 0, ..Tiered::at(&url) }.start_in(dir);
     assert_loaded(&cluster, &[]);
@@ -164,7 +146,7 @@ fn data_directory_and_global_storage_open(release: Release) {
 }
 
 fn new_cluster_restores_a_backup(release: Release) {
-    let dir = unpacked(release);
+    let dir = unpacked(release, FIXTURE, write_fixture);
     fs::remove_dir_all(dir.path().join("n1")).unwrap();
     let (url, backup) = (store::url_of(&dir.path().join("tier")), dir.path().join("backup"));
     let cluster = Tiered { nodes: 1, storage: 0, ..Tiered::at(&url) }.start_in(dir);

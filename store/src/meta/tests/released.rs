@@ -19,7 +19,7 @@ use crate::record;
 
 const KIND: record::Kind = record::Kind { tag: *b"HIST", version: 1 };
 /// The releases, and the number of histories of each.
-const RELEASES: [(&str, usize); 3] = [("0.1.0", 40), ("0.2.0", 71), ("0.3.0", 79)];
+const RELEASES: [(&str, usize); 4] = [("0.1.0", 40), ("0.2.0", 71), ("0.3.0", 79), ("0.4.0", 84)];
 /// Number of random histories that a release records.
 const RANDOM_HISTORIES: usize = 40;
 /// Shortest random history that is recorded, in entries.

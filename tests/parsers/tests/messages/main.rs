@@ -36,7 +36,7 @@ use futures::executor::block_on;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 /// Internal types and fields whose name in the released `Debug` text is another one. The name is not sent.
 const RENAMED: [(&str, &str); 2] = [("GlobalReport", "TierWord"), ("allows_note", "is_frequent")];

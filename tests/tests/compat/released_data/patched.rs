@@ -1,7 +1,7 @@
 //! The data of a release that has patches.
 //!
 //! `old/image` is a directory that the release's agent has saved as an image, also in global storage. `old/stack` has a
-//! whole version, a patched one with a `.toc`, and a patched one that only a note describes.
+//! whole version and two patched ones. In the data of 0.3.0, the last one has only a note instead of a `.toc`.
 
 use std::fs;
 use std::io::Cursor;
@@ -85,13 +85,10 @@ pub(super) fn begin_stack(cluster: &Cluster) {
     until("the patched copy has a .toc", || (tocs(cluster) > before).then_some(()));
 }
 
-/// Saves the third version, and kills the node before that copy gets a `.toc`.
-pub(super) fn add_note_and_kill(cluster: &Cluster) {
-    let before = tocs(cluster);
+/// Saves the third version, and kills the node at once.
+pub(super) fn add_patch_and_kill(cluster: &Cluster) {
     save(cluster, 3);
     cluster.kill("n1");
-    assert_eq!(tocs(cluster), before);
-    assert!(files::names(&cluster.node("n1").dir.join("segments")).iter().any(|name| name.ends_with(".tail")));
 }
 
 /// Patches `old/stack` once more, and loads each of its versions.
