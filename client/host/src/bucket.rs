@@ -4,13 +4,14 @@
 //! start a node ─► take the history ─► check the mark ─► run the agent ─► upload, confirm, release
 //! ```
 //!
-//! - `args`: the flags; `node`: the embedded node, a child process;
+//! - `args`: the flags; `node`: the embedded node, a child process; `query`: reads a store without a node;
 //! - `lineage`: decides whether the local files continue the history;
 //! - `session`: the steps before, during and after one run of the agent.
 
 mod args;
 mod lineage;
 mod node;
+mod query;
 pub(crate) mod session;
 
 pub use args::{Store, ToArgs, store_url};

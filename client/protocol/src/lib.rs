@@ -7,13 +7,15 @@
 //! - [`request_id`]: ids that make a retry safe; [`lease`]: the deadlines that a lease's holder must keep;
 //! - [`limits`]: the limits of a save, which both sides check;
 //! - [`fault`]: the error of an operation that involves both a request and local files;
-//! - [`status_file`]: an agent's report to its node.
+//! - [`status_file`]: an agent's report to its node;
+//! - [`checkpoint`]: the list of a training job's parts, which a rollback checks.
 //!
 //! Both programs also share [`input`], the parsers of values that people type; [`backoff`], the delays of every retry
 //! loop; and [`hangup`], the handling of SIGHUP.
 
 pub mod api;
 pub mod backoff;
+pub mod checkpoint;
 pub mod codec;
 pub mod fault;
 pub mod hangup;

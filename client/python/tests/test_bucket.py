@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import cairnstore
+from cairnstore.sharded import ShardedCheckpoint
 from cluster import PACKAGE, fails, get, put
 
 
@@ -91,3 +92,48 @@ def test_node_outlives_the_process_that_has_started_it(tmp_path: Path, bucket: P
             first.wait()
             put(second, "job", b"last")
     assert cairn("load", "job", "--from", bucket, "--out", "-") == b"last"
+
+
+def train(machine: Path, bucket: Path, *texts: bytes) -> bytes | None:
+    """Runs a job on a new machine, and saves these checkpoints. Returns the one from which it has resumed."""
+    with cairnstore.local(machine, to=bucket) as node:
+        checkpoint = ShardedCheckpoint("job", client=node)
+        resumed = None
+        if checkpoint.claim():
+            with checkpoint.open_part(checkpoint.manifest(), 0) as part:
+                resumed = part.read()
+        for text in texts:
+            attempt = checkpoint.begin()
+            with checkpoint.create_part(attempt, 0) as part:
+                part.write(text)
+            checkpoint.commit(attempt, 1)
+        return resumed
+
+
+def roll_back(bucket: Path, version: int) -> int:
+    return subprocess.run(["cairn", "rollback", "job", "--to", bucket, f"--version={version}"], check=False).returncode
+
+
+def test_rollback_needs_the_parts_and_can_be_undone_until_the_next_save(tmp_path: Path, bucket: Path) -> None:
+    train(tmp_path / "a", bucket, b"2", b"3", b"4")
+    before = cairn("history", "job", "--from", bucket)
+    assert [roll_back(bucket, version) for version in (1, 2, 9)] == [2, 6, 3]
+    assert cairn("history", "job", "--from", bucket) == before
+    for machine, version in zip("bcd", (3, 3, 4)):
+        assert roll_back(bucket, version) == 0
+        assert train(tmp_path / machine, bucket) == b"%d" % version
+    train(tmp_path / "d", bucket, b"8")
+    assert roll_back(bucket, 3) == 6
+
+
+def test_job_removes_no_part_while_its_newest_checkpoint_lacks_one(tmp_path: Path, bucket: Path) -> None:
+    train(tmp_path / "a", bucket, b"2", b"3", b"4")
+    collected = cairn("load", "job", "--from", bucket, "--version=2", "--out", "-")
+    with cairnstore.local(tmp_path / "a", to=bucket) as node:
+        # Two rollbacks of release 0.4.0, which checks no parts, have this effect.
+        put(node, "job", collected)
+        put(node, "job", collected)
+    with fails("corrupt", "lacks its part"):
+        train(tmp_path / "b", bucket)
+    assert roll_back(bucket, 4) == 0
+    assert train(tmp_path / "c", bucket) == b"4"

@@ -194,6 +194,17 @@ def test_rolled_back_checkpoint_keeps_its_parts(nodes, client, name):
     assert stored(nodes[0], name) == names(good, newest)
 
 
+def test_rollback_to_a_checkpoint_without_a_part_is_refused(nodes, client, name):
+    job = Job(name, nodes[:2], keep=2)
+    broken = job.save("broken")
+    job.save("old")
+    client.rm(f"{name}/{broken}/1")
+    with pytest.raises(subprocess.CalledProcessError, match="exit status 6"):
+        roll_back(nodes[0], name, broken.version)
+    assert read(nodes[2], name) == OLD
+    job.save("the job still owns the name")
+
+
 def test_failed_collection_does_not_fail_the_save(nodes, name, caplog):
     class WithoutRemoval(cairnstore.Client):
         def rm(self, *names, version=None):

@@ -173,3 +173,25 @@ pub struct StoredNames {
     /// The names that were removed.
     pub removed: Vec<Name>,
 }
+
+/// The end of a history, as `cairnd` describes it for `cairn`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredNewest {
+    /// The newest version. `None` if the name has none, or was removed.
+    pub version: Option<StoredVersion>,
+    /// Whether a writer has taken the history, and has not released it.
+    pub is_held: bool,
+}
+
+/// A version in a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredVersion {
+    /// Its number.
+    pub version: Version,
+    /// Whether it is a file or a directory.
+    pub kind: Kind,
+    /// Its size in bytes.
+    pub size: u64,
+    /// The time of its commit.
+    pub created: WallTime,
+}

@@ -14,6 +14,9 @@
 
 The condition of step 4 makes step 5 safe without a lock. Once NAME has reached the version of an attempt, or a later
 epoch, that attempt can never be committed. Its parts are then needed only if a kept version lists them.
+
+A bucket keeps more manifests than a node does, and a rollback can return to any of them. Step 5 therefore removes
+nothing while the newest checkpoint lacks a part. After a rollback it removes no committed part until the next commit.
 """
 
 from __future__ import annotations
@@ -175,16 +178,28 @@ class ShardedCheckpoint:
         return despite_retention(lambda: self._select(version, labels))
 
     def collect(self) -> None:
-        """Removes the parts that no kept checkpoint lists and no open attempt needs. It is safe at any time."""
+        """Removes the parts that no kept checkpoint lists and no open attempt needs. It is safe at any time.
+
+        It removes nothing unless the newest checkpoint has all its parts.
+        """
         # The segment is read once. A later commit lists parts of an attempt that is open now, and a later rollback
         # those of a version that is kept now.
         segment = self._client.show(self.name)
         self._listed = {kept.digest: self._parts_of(kept) for kept in segment.versions}
+        heads = self._below()
+        newest = next((self._listed[kept.digest] for kept in segment.versions if kept.version == segment.head), None)
+        if newest is None or not all(heads.get(part) for part in newest):
+            return
+        # A rollback repeats the manifest of an earlier version, and the first manifest lists no parts.
+        is_commit = any((attempt := Attempt.of(part)) and attempt.version == segment.head for part in newest)
         listed = {part for parts in self._listed.values() for part in parts}
         unused = [
             f"{self.name}/{part}"
-            for part in self._below()
-            if part not in listed and (attempt := Attempt.of(part)) and not attempt.is_open(segment)
+            for part in heads
+            if part not in listed
+            and (attempt := Attempt.of(part))
+            and not attempt.is_open(segment)
+            and (is_commit or attempt.version == segment.head + 1)
         ]
         for start in range(0, len(unused), _REMOVED_NAMES_MAX):
             with ignoring("not_found"):

@@ -108,24 +108,37 @@ class Shared:
         self._node.cairn("global", "backup", backup, f"--cluster={cluster}")
         self._node.cairn("meta", "restore", backup, "--yes")
         self._node.cairn("cluster", "recovery", "--end", "--yes")
-        for segment in self._segments():
+        # The parts of a checkpoint come before its manifest, whose rollback checks them.
+        for segment in sorted(self._segments(), key=lambda segment: segment["name"], reverse=True):
             self._replace_lost_head(segment)
         log.info("restored the cluster from %s", self._directory)
 
     def _replace_lost_head(self, segment: Any) -> None:
         """Goes back to the newest uploaded version, if the previous job was killed before it had uploaded the head."""
         name = segment["name"]
-        newest = max((version["version"] for version in segment["versions"] if _is_uploaded(version)), default=0)
-        if newest == segment["head"]:
+        uploaded = sorted(
+            (version["version"] for version in segment["versions"] if _is_uploaded(version)), reverse=True
+        )
+        if max(uploaded, default=0) == segment["head"]:
             return
+        newest = next((version for version in uploaded if self._try_to_roll_back(name, version)), None)
         outcome = f"going back to version {newest}" if newest else "removing the name"
         log.warning("version %s of %s was not uploaded before its job ended: %s", segment["head"], name, outcome)
-        if newest:
-            # A rollback needs a copy on a node.
-            self._node.cairn("load", name, f"--version={newest}")
-            self._node.cairn("rollback", name, f"--version={newest}")
-        else:
+        if not newest:
             self._node.cairn("rm", name, "--yes")
+
+    def _try_to_roll_back(self, name: str, version: int) -> bool:
+        """Returns `False` for a checkpoint that lacks a part."""
+        # A rollback needs a copy on a node.
+        self._node.cairn("load", name, f"--version={version}")
+        try:
+            self._node.cairn("rollback", name, f"--version={version}")
+        except Error as error:
+            if error.code != "corrupt" or "lacks its part" not in error.message:
+                raise
+            log.warning("%s", error.message)
+            return False
+        return True
 
     def _wait_for_backup(self) -> str:
         """Waits until global storage has a backup of the present state, and returns the id of the cluster."""

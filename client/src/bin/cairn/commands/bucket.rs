@@ -105,8 +105,11 @@ pub(crate) async fn rollback(
 ) -> Result<u8, Report> {
     let node = EmbeddedNode::writing(store, &ToArgs::default(), None, LEASE_DEFAULT, Coupling::Loose).await?;
     let client = node.client(globals.timeout());
-    let options =
-        TakeOptions { roll_back_to: Some(take_choice(&mut args.which)), replace: true, ..TakeOptions::default() };
+    let which = take_choice(&mut args.which);
+    for name in &args.names.names {
+        store.check_parts(name, which, globals.timeout()).await?;
+    }
+    let options = TakeOptions { roll_back_to: Some(which), replace: true, ..TakeOptions::default() };
     for name in &args.names.names {
         let Taken { epoch, head, imported, .. } = take(&client, name, options, output).await?;
         client.release_history(name, false, ProgressLine::default().observer()).await.map_err(Error::unknown)?;

@@ -1,6 +1,7 @@
 //! `cairn place`, `cairn maintenance`, `cairn retain`, `cairn move`, `cairn rollback`
 
 pub(crate) mod args;
+mod parts;
 
 use cairn_client_agent::machine::Origin;
 use cairn_client_protocol::api::Error;
@@ -104,6 +105,7 @@ pub(crate) async fn move_to(client: &Client, args: MoveArgs, output: &Output) ->
 pub(crate) async fn rollback(client: &Client, args: RollbackArgs, output: &Output) -> Result<u8, Report> {
     let roll_back = async |(name, version): (Name, Option<Version>)| {
         let version = version.unwrap_or_default();
+        parts::check(client, &name, version).await?;
         output.print(&views::RolledBack::new(&name, version, client.roll_back(&name, version).await?))
     };
     for_each(args.names.resolve_versions(client, &args.which, output).await?, output, roll_back).await

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use cairn_client_protocol::api::history::Which;
 use cairn_store::name::Name;
 
 #[derive(Debug, clap::Args)]
@@ -62,6 +63,23 @@ pub(crate) enum HistoryCommand {
     },
     /// Print one line of JSON: the names that have a version and the removed ones, or an error.
     Names(StoreArgs),
+    /// Print one line of JSON: the description of a name's newest version, or an error.
+    Newest {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Name of the segment.
+        name: Name,
+    },
+    /// Print one line of JSON: an error if a version is a checkpoint without all its parts.
+    CheckParts {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Name of the segment.
+        name: Name,
+        /// Version, in the JSON of a request.
+        #[arg(value_parser = |text: &str| serde_json::from_str::<Which>(text))]
+        which: Which,
+    },
     /// Print a new key.
     Key {
         /// Put it at the start of this key file instead.

@@ -1,5 +1,6 @@
 //! `cairn history --from`, `cairn global verify` and `cairn global key`. They need no node.
 
+mod inspect;
 mod key;
 mod names;
 mod store;
@@ -31,12 +32,25 @@ pub(crate) fn run(command: HistoryCommand, format: Format) -> Result<u8, Failure
         }
         HistoryCommand::Names(store) => {
             let (host, secrets) = store.open()?;
-            output::line(&serde_json::json!(small_runtime()?.block_on(names::list(host, secrets))).to_string());
-            Ok(0)
+            print_result(names::list(host, secrets))
+        }
+        HistoryCommand::Newest { store, name } => {
+            let (host, secrets) = store.open()?;
+            print_result(inspect::newest(host, secrets, &name))
+        }
+        HistoryCommand::CheckParts { store, name, which } => {
+            let (host, secrets) = store.open()?;
+            print_result(inspect::check_parts(host, secrets, &name, which))
         }
         HistoryCommand::Key { rotate: Some(file) } => key::rotate(&file).map(|()| 0),
         HistoryCommand::Key { rotate: None } => key::print().map(|()| 0),
     }
+}
+
+/// Runs a query of `cairn`, and prints its result or its error as one line of JSON.
+fn print_result(query: impl Future<Output: serde::Serialize>) -> Result<u8, Failure> {
+    output::line(&serde_json::json!(small_runtime()?.block_on(query)).to_string());
+    Ok(0)
 }
 
 async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -> Result<u8, Failure> {
