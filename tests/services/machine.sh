@@ -141,6 +141,33 @@ service_with_a_bucket_continues_on_an_empty_disk() {
     cairn service rm solo
 }
 
+much_larger_files_are_replaced_only_on_request() {
+    local to command
+    mkdir fresh larger.bucket
+    echo fresh > fresh/data
+    for to in '' '--to /srv/larger.bucket --unencrypted'; do
+        # shellcheck disable=SC2206
+        command=(cairn service add larger --state /srv/larger/data/ $to)
+        # shellcheck disable=SC2086
+        cairn save larger fresh $to
+        mkdir -p larger/data
+        head -c 70M /dev/zero > larger/data/data
+        exits 4 "${command[@]}" -- sleep 1d |& tee refusal
+        grep '^version 1 of larger  *6 B  *1 ' refusal
+        grep -F "cairn rollback larger --files /srv/larger/data/${to:+ $to}" refusal
+        echo n | exits 1 script -qec "${command[*]} -- sleep 1d" /dev/null | grep -F '[y/N]'
+        [ "$(ls -A larger)" = data ]
+        exits 1 test -e /etc/systemd/system/cairn-run@larger.service
+        "${command[@]}" --yes -- sleep 1d
+        "${command[@]}" -- sleep 1d | grep ^kept
+        grep fresh larger/data/data
+        [ "$(stat -c %s larger/data.replaced/data)" = $((70 << 20)) ]
+        cairn service rm larger
+        rm -r larger
+    done
+    cairn rm larger --yes
+}
+
 failed_start_and_unsaved_volume_are_reported() {
     local run=(docker run --user 0 --stop-signal KILL -v /srv/leaky:/state localhost/redis busybox sh -c)
     exits 1 cairn service add leaky --state /srv/leaky/ --restarts 0 -- "${run[@]}" 'echo no licence; exit 3' |& grep ': no licence'

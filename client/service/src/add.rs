@@ -1,7 +1,12 @@
 //! `cairn service add`: plans the files, checks the machine, installs them, and waits for the agent.
+//!
+//! `comparison` keeps a much smaller version from replacing the local files, and `contents` measures both.
 
 mod bucket;
+mod comparison;
+mod contents;
 mod plan;
+mod target;
 mod wait;
 
 use std::fs::{self, DirBuilder};
@@ -9,7 +14,6 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 
 use cairn_client_files::folder_of;
-use cairn_client_host::bucket::Store;
 use cairn_client_host::local_node::Home;
 use cairn_client_host::state::read_mark_of;
 use cairn_client_protocol::api::Code;
@@ -29,13 +33,8 @@ use crate::unit::{Unit, systemctl};
 use crate::workload::Workload;
 use crate::{checks, flows};
 use plan::Plan;
+use target::Target;
 use wait::Ready;
-
-/// The place to which the agent saves.
-enum Target {
-    Cluster { home: Box<Home>, client: Client },
-    Bucket(Store),
-}
 
 /// The result of the command.
 #[derive(Serialize)]
@@ -116,6 +115,7 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
             home.lock(name)?;
         }
         checks::state(&plan.run, is_active)?;
+        comparison::check(&plan, &target, globals.timeout(), output).await?;
         let is_first = check_data(&plan, &target, output).await?;
         install(&plan, &unit, is_first, output).await?;
     }
@@ -151,9 +151,8 @@ async fn check_data(plan: &Plan, target: &Target, output: &Output) -> Result<boo
         Some(workload) => check_volumes(workload, is_new_here && saved_size.is_none(), output).await?,
         None => Vec::new(),
     };
-    let is_installed = plan.files.last().is_some_and(|unit| unit.path.exists());
     let unused = volumes.iter().chain(is_new_here.then_some(&run.state));
-    for path in unused.filter(|path| saved_size.is_some() && !is_installed && !checks::is_blank(path)) {
+    for path in unused.filter(|path| saved_size.is_some() && !plan.is_installed() && !checks::is_blank(path)) {
         let (name, path) = (&run.name, path.display());
         output.warn(&format!("{name} already has data in the {place}, so the files in {path} are kept but not used"));
     }

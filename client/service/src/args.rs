@@ -41,6 +41,12 @@ pub struct AddArgs {
     /// Print the files, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// Use the newest version even if the files on this machine are much larger.
+    ///
+    /// If they are over twice as large and at least 64 MiB larger, the command otherwise asks at a terminal, and exits
+    /// with 4 without one. The unit does not get this flag.
+    #[arg(long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     /// The flags that the agent receives as they were typed.

@@ -92,7 +92,8 @@ fn span(millis: u64) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_millis(millis))
 }
 
-fn bytes(count: u64) -> String {
+/// Formats a size with its unit, such as `1.50 MiB`.
+pub fn bytes(count: u64) -> String {
     HumanBytes(count).to_string()
 }
 

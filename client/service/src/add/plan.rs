@@ -27,6 +27,8 @@ pub(super) struct Plan {
     /// The agent's arguments, with absolute paths.
     pub(super) run: RunArgs,
     pub(super) has_default_state: bool,
+    /// Whether the newest version may replace much larger local files.
+    pub(super) accepts_smaller_version: bool,
     /// `None` if the agent runs the command itself.
     pub(super) workload: Option<Workload>,
     /// The agent's unit comes last.
@@ -35,11 +37,12 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) async fn new(globals: &Globals, args: AddArgs) -> Result<Self, Report> {
-        let AddArgs { mut run, flags, .. } = args;
+        let AddArgs { mut run, flags, yes, .. } = args;
         let has_default_state = run.state == Path::new(VOLUMES_STATE);
         complete(&mut run, has_default_state)?;
         check(&run)?;
-        let mut plan = Self { run, has_default_state, workload: None, files: Vec::new() };
+        let mut plan =
+            Self { run, has_default_state, accepts_smaller_version: yes, workload: None, files: Vec::new() };
         let RunArgs { name, state, program, .. } = &plan.run;
         if let Some(slice) = program.slice(name, state).filter(|slice| slice.is_managed()) {
             let site = Site { state: state.clone(), slice };
@@ -55,6 +58,11 @@ impl Plan {
         plan.files.push(plan.agent_unit(globals, flags)?);
         plan.files.iter().try_for_each(Generated::check_replaceable)?;
         Ok(plan)
+    }
+
+    /// Returns whether this machine has a unit for the name.
+    pub(super) fn is_installed(&self) -> bool {
+        self.files.last().is_some_and(|unit| unit.path.exists())
     }
 
     fn agent_unit(&self, globals: &Globals, typed: Vec<OsString>) -> Result<Generated, Report> {

@@ -78,6 +78,14 @@ fn units_keep_their_commands_gates_and_checksums(release: Release) {
     }
 }
 
+/// The agents of a name compare their checksums, and only one machine needs the flag.
+#[test]
+fn consent_to_replace_larger_files_changes_no_file() {
+    let [plain, with_consent] =
+        ["", "--yes "].map(|flag| dry_run(&bins::cairn(), "table", &format!("{flag}{}", SERVICES[0])));
+    assert_eq!(with_consent.text(), plain.text());
+}
+
 /// Returns the lines on which a later agent or a repeated command relies: the paths, the first line of each file, the
 /// slices, gates and volumes, and the checksum.
 fn binding_lines(files: &str) -> impl Iterator<Item = &str> {
