@@ -115,18 +115,38 @@ impl History {
         Ok(Duration::from_millis(age.saturating_sub(STAMP_MS)))
     }
 
-    /// Lists all objects, and then reads the head, which therefore knows each of their writers.
+    /// Lists all objects, and then reads the head, which therefore knows each of their writers unless it is stale.
     pub(crate) async fn survey(&self) -> Result<Option<(Found, Listing)>, Error> {
         let listing = self.list("").await?;
         match self.read_head().await? {
             None if !listing.is_empty() => Err(self.lost_head()),
-            found => Ok(found.map(|found| (found, listing))),
+            None => Ok(None),
+            Some(found) => self.check_writers(&found.head, &listing).map(|()| Some((found, listing))),
         }
     }
 
-    /// Returns the path to the newest version. Lists only the objects after the confirmed one.
+    /// Fails if a head that was read after a listing does not know all of its writers.
+    pub(crate) fn check_writers(&self, head: &Head, listing: &Listing) -> Result<(), Error> {
+        match plan::later_writer(head.writer, listing) {
+            Some(listed) => Err(self.unreadable(HEAD, Flaw::Stale { head: head.writer, listed })),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the head again if a listing has objects of a writer after this one. Either that writer has just taken
+    /// the head, or the head is stale.
+    pub(crate) async fn check_successors(&self, writer: u32, listing: &Listing) -> Result<(), Error> {
+        if plan::later_writer(writer, listing).is_none() {
+            return Ok(());
+        }
+        self.check_writers(&self.read_head().await?.ok_or_else(|| self.lost_head())?.head, listing)
+    }
+
+    /// Returns the path to the newest version. Lists only the objects after the confirmed one, which include those of
+    /// all later writers.
     pub(crate) async fn newest_path(&self, head: &Head) -> Result<Vec<Step>, Error> {
         let listing = self.list(&Step::prefix(head.writer, head.confirmed().next())).await?;
+        self.check_successors(head.writer, &listing).await?;
         Ok(plan::newest_path(head, &plan::live(head, &listing)))
     }
 

@@ -15,6 +15,9 @@
 //! 4. **Sweep.** It lists, then confirms, and then deletes listed objects. The confirmation proves that no successor had
 //!    written any of them.
 //!
+//! Only a writer that has taken the head uploads. An object of a later writer than the head's therefore proves that the
+//! head is *stale*, if the head was read after the listing. Every operation then fails, until the head is repaired.
+//!
 //! No step depends on a clock. A [`Tip`] says whether a cluster may take a head.
 //!
 //! - [`mod@format`]: the stored bytes, which `FORMAT.md` specifies; [`host`]: all IO;

@@ -97,6 +97,11 @@ pub(crate) fn live(head: &Head, listing: &Listing) -> Vec<Step> {
     listing.keys().filter(|step| head.is_live(step)).copied().collect()
 }
 
+/// Returns the last writer that has an object, if it comes after `writer`.
+pub(crate) fn later_writer(writer: u32, listing: &Listing) -> Option<u32> {
+    listing.last_key_value().map(|(step, _)| step.writer).filter(|last| *last > writer)
+}
+
 /// Returns the head's path, continued by unconfirmed uploads. It avoids all other steps, which a sweep may be deleting.
 pub(crate) fn newest_path(head: &Head, live: &[Step]) -> Vec<Step> {
     let routes = Routes::new(live.iter().filter(|step| step.to > head.confirmed()).chain(&head.path));

@@ -1,4 +1,4 @@
-//! Rebuilds a lost head from the names of the objects.
+//! Rebuilds a lost or stale head from the names of the objects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,12 +32,12 @@ pub struct Repaired {
     pub newest: Version,
 }
 
-/// Replaces a missing or damaged head. Returns `None` if the head needs no repair.
+/// Replaces a missing, damaged or stale head. Returns `None` if the head needs no repair.
 pub async fn repair_head(history: &History) -> Result<Option<Repaired>, Error> {
     // Reading the tag first protects a head that comes back meanwhile.
     let tag = history.read_sealed_head().await?.map(|(_, tag)| tag);
-    match history.head().await {
-        Err(Error::Unreadable { flaw: Flaw::Missing | Flaw::Damaged(_), .. }) => {}
+    match history.survey().await {
+        Err(Error::Unreadable { flaw: Flaw::Missing | Flaw::Damaged(_) | Flaw::Stale { .. }, .. }) => {}
         read => return read.map(|_| None),
     }
     let listing = history.list("").await?;

@@ -43,8 +43,10 @@ impl Tip {
     /// Reads the tip, and writes nothing.
     pub async fn read(history: &History) -> Result<Self, Error> {
         let mut tip = Self { found: history.head().await?, version: Version::NONE, writer: 0, manifest: None };
-        if let Some(head) = tip.head().filter(|head| head.terms.hold != Hold::Removed)
+        // The listing also shows whether the head of a removed name is stale.
+        if let Some(head) = tip.head()
             && let Some(last) = history.newest_path(head).await?.pop()
+            && head.terms.hold != Hold::Removed
         {
             tip.version = last.to;
             tip.writer = last.writer;

@@ -1,10 +1,12 @@
 //! Tests of whole operations, against a store in memory.
 //!
 //! - `memory`: that store; `machine`: a writer with its local state;
-//! - `layout`: one writer; `damage`: lost objects and secrets; `rivals`: two writers and a faulty store.
+//! - `layout`: one writer; `damage`: lost objects and secrets; `old_heads`: heads that are put back;
+//! - `rivals`: two writers and a faulty store.
 
 mod damage;
 mod layout;
 mod machine;
 mod memory;
+mod old_heads;
 mod rivals;

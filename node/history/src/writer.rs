@@ -46,16 +46,16 @@ pub struct Writer {
 impl Writer {
     /// Takes the head that [`History::head`] has returned. Fails with [`Error::Taken`] if it has changed since.
     pub async fn take(history: &History, mut found: Option<Found>, terms: Terms) -> Result<Self, Error> {
-        let path = match &mut found {
-            Some(Found { head, .. }) if head.terms.hold == Hold::Removed => {
-                head.ends.clear();
-                head.pins.clear();
-                head.kept.clear();
-                Vec::new()
-            }
+        let mut path = match &found {
             Some(found) => history.newest_path(&found.head).await?,
             None => Vec::new(),
         };
+        if let Some(Found { head, .. }) = found.as_mut().filter(|found| found.head.terms.hold == Hold::Removed) {
+            head.ends.clear();
+            head.pins.clear();
+            head.kept.clear();
+            path.clear();
+        }
         let chain = inherit(history, path.clone()).await?;
         let tenure = Tenure::begin(history, found, path, terms).await?;
         Ok(Self {
@@ -157,6 +157,11 @@ impl Writer {
         let upkeep = self.upkeep.lock().await;
         let expected = self.chain().path().to_vec();
         let listing = self.history.list("").await?;
+        // This writer could replace a head that was put back, and would then take the later versions for dead ones.
+        self.history.check_successors(self.number, &listing).await?;
+        if plan::later_writer(self.number, &listing).is_some() {
+            return Err(Error::Taken);
+        }
         if let Some(lost) = expected.iter().rfind(|step| !listing.contains_key(step)) {
             // A successor may have deleted it.
             self.write_head(|_| {}).await?;

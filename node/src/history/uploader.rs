@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client_protocol::api::{Code, Error};
+use cairn_node_history::format::flaw::Flaw;
 use cairn_node_history::format::head::{Hold, Terms};
 use cairn_node_history::{Admission, Error as Failed, Tip, Writer};
 use cairn_store::archive::history::{Cursor, CursorState};
@@ -168,7 +169,11 @@ impl Uploader {
     pub(super) async fn sweep(&self) {
         if let Some(writer) = self.current_writer() {
             let swept = writer.sweep().await.map(drop);
-            // Only this writer knows of a missing object, so it must stay and write a base.
+            // Only this writer knows of a missing object, so it must stay and write a base. Under a stale head, it must
+            // acknowledge nothing more.
+            if matches!(swept, Err(Failed::Unreadable { flaw: Flaw::Stale { .. }, .. })) {
+                self.status().writer = None;
+            }
             self.behind.notify_one();
             let _ = self.report(Duty::Sweep, swept.map_err(|error| explain(&self.name, error)));
         }

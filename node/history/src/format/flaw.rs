@@ -11,6 +11,14 @@ pub enum Flaw {
     /// Its bytes are invalid.
     #[error("is damaged: {0}")]
     Damaged(&'static str),
+    /// It is a head that has been put back to an earlier content.
+    #[error("is stale: it names writer {head}, but there are objects of writer {listed}")]
+    Stale {
+        /// The writer that the head names.
+        head: u32,
+        /// The last writer that has an object.
+        listed: u32,
+    },
     /// The key file lacks its secret.
     #[error("needs the encryption key {0}")]
     Locked(SecretId),

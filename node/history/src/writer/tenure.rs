@@ -62,6 +62,8 @@ impl Tenure {
             }
             match history.read_head().await? {
                 found if found.as_ref().map(|found| &found.tag) == self.tag.as_ref() => {}
+                // A machine that was resumed from a snapshot of its memory has the token of its original.
+                Some(found) if found.head.confirmed() > self.head.confirmed() => return Err(Error::Taken),
                 Some(found) if found.head.token == self.head.token => self.tag = Some(found.tag),
                 Some(_) => return Err(Error::Taken),
                 None => return Err(history.lost_head()),

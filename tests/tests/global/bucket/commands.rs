@@ -98,12 +98,18 @@ fn closed_file_that_grows_does_not_upload_the_files_after_it() {
 }
 
 #[test]
-fn deleted_head_starts_no_program_until_it_is_rebuilt() {
+fn deleted_or_stale_head_starts_no_program_until_it_is_rebuilt() {
     let bucket = Bucket::in_directory();
+    let head = bucket.dir().join("store/names/app/head");
     save(&bucket, "one", "");
-    std::fs::remove_file(bucket.dir().join("store/names/app/head")).unwrap();
-    let refused = start(&bucket, "a", "").end().expect(6);
-    assert!(refused.stdout.is_empty() && refused.stderr.contains("--repair"), "{refused:?}");
-    bucket.cairn("global verify URL app --repair").expect(0);
-    super::stop(super::resume(&bucket, "a", "", "one")).expect(0);
+    let earlier = std::fs::read(&head).unwrap();
+    save(&bucket, "two", "");
+    for content in [Some(earlier), None] {
+        content.map_or_else(|| std::fs::remove_file(&head), |content| std::fs::write(&head, content)).unwrap();
+        let refused = start(&bucket, "a", "").end().expect(6);
+        assert!(refused.stdout.is_empty() && refused.stderr.contains("--repair"), "{refused:?}");
+        bucket.cairn("global verify URL").expect(6);
+        bucket.cairn("global verify URL app --repair").expect(0);
+        super::stop(super::resume(&bucket, "a", "", "two")).expect(0);
+    }
 }

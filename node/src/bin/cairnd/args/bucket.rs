@@ -55,7 +55,7 @@ pub(crate) enum HistoryCommand {
     Verify {
         #[command(flatten)]
         store: StoreArgs,
-        /// Rebuild lost heads first.
+        /// Rebuild lost or stale heads first.
         #[arg(long)]
         repair: bool,
         /// Names of the segments.

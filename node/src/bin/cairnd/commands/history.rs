@@ -95,6 +95,10 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: F
             Err(Error::NoVersion) if is_all => {}
             // One unreadable head must not hide the other names.
             Err(Error::Unreadable { key, flaw }) => {
+                if format == Format::Table {
+                    let hint = explain(&name, Error::Unreadable { key: key.clone(), flaw }).hint;
+                    hint.inspect(|hint| output::note(&format!("hint: {hint}")));
+                }
                 histories.push(view_of(name, Verified { flaws: [(key, flaw)].into(), ..Verified::default() }))
             }
             Err(error) => return Err(explain(&name, error).into()),

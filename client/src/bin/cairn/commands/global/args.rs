@@ -51,7 +51,7 @@ pub(crate) struct VerifyArgs {
     /// Names to check. Default: all.
     #[arg(value_name = "NAME")]
     pub(crate) names: Vec<Name>,
-    /// First rebuild a missing or damaged head from the other objects. Stop the writers of these names before.
+    /// First rebuild a missing, damaged or stale head from the other objects. Stop the writers of these names before.
     #[arg(long, requires = "names")]
     pub(crate) repair: bool,
     /// The data has no encryption key.
