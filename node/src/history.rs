@@ -7,10 +7,13 @@
 //!
 //! - `setup`: the store, the keys and the node's role; `errors`: the messages for users;
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
+//! - `restarts`, `outage`: the facts about its earlier runs that a node needs for a take;
 //! - `download`: turns a version of a history into a local copy.
 
 mod download;
 mod errors;
+mod outage;
+mod restarts;
 mod setup;
 mod source;
 mod tasks;
@@ -29,6 +32,7 @@ use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::segment::Segment;
+use uuid::Uuid;
 
 use crate::cluster::Cluster;
 use crate::env::Env;
@@ -39,6 +43,8 @@ use crate::support::turns::Turns;
 pub(crate) use download::{Wanted, download};
 pub use errors::explain;
 pub(crate) use errors::no_history;
+use outage::OutageRecord;
+use restarts::RestartFile;
 pub use setup::{HistoryRole, HistorySetup};
 pub(crate) use uploader::Uploader;
 
@@ -59,6 +65,8 @@ pub struct Histories {
     uploaders: Mutex<BTreeMap<SegmentId, Arc<Uploader>>>,
     /// Whether the store has shown that it checks the conditions of writes.
     is_probed: AtomicBool,
+    restarts: RestartFile,
+    outage: OutageRecord,
 }
 
 impl Histories {
@@ -78,6 +86,8 @@ impl Histories {
             turns: Turns::default(),
             uploaders: Mutex::default(),
             is_probed: false.into(),
+            restarts: RestartFile::default(),
+            outage: OutageRecord::default(),
         }
     }
 
@@ -97,13 +107,18 @@ impl Histories {
 
     /// Reads a history's tip, and then the cluster's state, which therefore has all of its own uploads.
     pub(crate) async fn read_tip(&self, name: &Name) -> Result<(Tip, State), Error> {
+        self.record_start().await?;
         self.global.wait_for_first_check().await;
         let tier = self.tier()?;
-        let tip = self.briefly(Tip::read(&self.history(name))).await.map_err(|error| explain(name, error))?;
+        let mut tip = self.briefly(Tip::read(&self.history(name))).await.map_err(|error| explain(name, error))?;
         if tip.found.is_none() && !is_there(&self.global, &*self.setup.objects, tier).await {
             return Err(Error::unavailable(GlobalError::Changed.to_string()));
         }
-        Ok((tip, self.read_state().await?))
+        let state = self.read_state().await?;
+        if let Some(segment) = state.by_name(name) {
+            tip.restart = self.restart_of(segment.id).await;
+        }
+        Ok((tip, state))
     }
 
     pub(crate) async fn read_state(&self) -> Result<State, Error> {
@@ -202,8 +217,15 @@ impl Histories {
         self.env.timeout(SHORT_TIMEOUT, work).await.unwrap_or_else(silent)
     }
 
-    pub(crate) fn boot(&self) -> Option<String> {
-        self.env.boot_id.map(|id| id.to_string())
+    /// Returns the lease for which this node has to wait even if its own cluster holds the head.
+    pub(crate) fn lease_of_other_boot(&self, tip: &Tip) -> Option<Duration> {
+        tip.lease_of_other_boot(Some(&self.boot()), self.setup.is_fenced())
+    }
+
+    /// Returns an id that survives a restart of the node, but no reboot and no copy of its directory.
+    fn boot(&self) -> String {
+        let kernel = self.env.boot_id.unwrap_or_default().as_u128();
+        Uuid::from_u128(kernel ^ self.setup.directory_id).to_string()
     }
 
     pub(crate) fn deadline(&self) -> Duration {

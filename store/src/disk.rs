@@ -7,6 +7,8 @@
 //! <dir>/removed                         marks a node that was removed from its cluster and must not start again
 //! <dir>/role                            the role that the node joined with; `cairnd` checks its configuration by it
 //! <dir>/seed                            the member through which the node joined, until it knows others
+//! <dir>/history-restarts                the newest version of each name when a restart ended its history's writer
+//! <dir>/history-outage                  marks a node that could not reach global storage to take a history
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
@@ -38,6 +40,7 @@ mod commit_log;
 mod deferred;
 mod direct;
 mod fs_type;
+mod histories;
 mod holes;
 mod journal;
 mod keyring;

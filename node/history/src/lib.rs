@@ -23,7 +23,7 @@
 //! - [`mod@format`]: the stored bytes, which `FORMAT.md` specifies; [`host`]: all IO;
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
 //! - `history`: one name's head and listing; `upload`, `download`: one object;
-//! - `succession`: which cluster may continue a history;
+//! - `succession`: which cluster may continue a history; `restart`: the evidence of a single machine;
 //! - `writer`, `restore`, `verify`, `repair`: the operations.
 
 mod changes;
@@ -34,6 +34,7 @@ mod history;
 pub mod host;
 mod plan;
 mod repair;
+mod restart;
 mod restore;
 mod succession;
 #[cfg(test)]
@@ -47,6 +48,7 @@ pub use error::Error;
 pub use history::{FOLDER, Found, History};
 pub use plan::Choice;
 pub use repair::{Repaired, repair_head};
+pub use restart::{Restart, Restarts};
 pub use restore::Restore;
 pub use succession::{Admission, Tip};
 pub use verify::{Verified, verify};

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use cairn_store::archive::history::Cursor;
 use cairn_store::archive::manifest::Manifest;
 use cairn_store::id::SegmentId;
 use cairn_store::meta::State;
@@ -14,6 +15,7 @@ use crate::download::Download;
 use crate::error::Error;
 use crate::format::head::{Head, Hold};
 use crate::history::{Found, History};
+use crate::restart::Restart;
 
 /// The head of a history, and its newest version.
 #[derive(Clone, Debug)]
@@ -22,6 +24,8 @@ pub struct Tip {
     pub found: Option<Found>,
     /// The version from which the next writer continues, or [`Version::NONE`].
     pub version: Version,
+    /// The restart that has ended the last writer of the caller's segment, if the caller is a single machine.
+    pub restart: Option<Restart>,
     /// The number of the writer that has uploaded it.
     writer: u32,
     /// Its description, unless its object is damaged.
@@ -42,7 +46,8 @@ pub enum Admission {
 impl Tip {
     /// Reads the tip, and writes nothing.
     pub async fn read(history: &History) -> Result<Self, Error> {
-        let mut tip = Self { found: history.head().await?, version: Version::NONE, writer: 0, manifest: None };
+        let found = history.head().await?;
+        let mut tip = Self { found, version: Version::NONE, restart: None, writer: 0, manifest: None };
         // The listing also shows whether the head of a removed name is stale.
         if let Some(head) = tip.head()
             && let Some(last) = history.newest_path(head).await?.pop()
@@ -81,9 +86,9 @@ impl Tip {
         if let Some((record, newest)) = segment.versions.get(&self.version).zip(self.manifest.as_ref()) {
             return (record.request, record.digest) == (newest.request, newest.digest);
         }
-        // A disk that was restored from a snapshot gives the same numbers to other bytes. It has missed either a
-        // writer, or the end of the epoch before its last claim.
-        if state.cursors.get(&segment.id).is_some_and(|cursor| cursor.writer < self.writer) {
+        // A disk that was restored from a snapshot gives the same numbers to other bytes. It has missed a writer,
+        // the uploads of its own writer after the snapshot, or the end of the epoch before its last claim.
+        if state.cursors.get(&segment.id).is_some_and(|cursor| self.is_beyond(cursor)) {
             return false;
         }
         let Some(newest) = &self.manifest else {
@@ -93,6 +98,12 @@ impl Tip {
         newest.segment == segment.id && newest.epoch <= segment.epoch && self.version <= last
     }
 
+    /// Returns whether the segment with this cursor cannot have uploaded the newest version.
+    fn is_beyond(&self, cursor: &Cursor) -> bool {
+        let restart = self.restart.filter(|restart| self.writer <= restart.writer);
+        cursor.writer < self.writer || restart.is_some_and(|restart| self.version > restart.head.max(cursor.version))
+    }
+
     /// Returns whether the head lists the segment's versions and pins, up to the newest that it has.
     pub fn keeps_same_versions(&self, segment: Option<&Segment>) -> bool {
         let Some((head, segment)) = self.head().zip(segment) else { return false };
@@ -100,11 +111,12 @@ impl Tip {
         own.eq(head.pins.union(&head.kept).map(|version| (version, head.pins.contains(version))))
     }
 
-    /// Returns the lease of another boot, for which even the head's own cluster has to wait.
-    pub fn lease_of_other_boot(&self, own: Option<&str>) -> Option<Duration> {
+    /// Returns the lease of another boot or of another copy of the node, for which even the head's own cluster has to
+    /// wait if either of the two is fenced.
+    pub fn lease_of_other_boot(&self, own: Option<&str>, is_fenced: bool) -> Option<Duration> {
         let terms = &self.head()?.terms;
         let Hold::LeaseMs(lease) = terms.hold else { return None };
-        (Some(terms.boot.as_deref()?) != own).then_some(Duration::from_millis(lease))
+        terms.boot.as_deref().map_or(is_fenced, |boot| Some(boot) != own).then_some(Duration::from_millis(lease))
     }
 
     /// Returns the condition for the cluster of `state`, which has `segment` under the history's name.

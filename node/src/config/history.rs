@@ -24,6 +24,8 @@ const SECRET_DIGITS_MIN: usize = 32;
 pub struct HistoryConfig {
     /// The node's purpose. No configuration key changes it.
     pub role: HistoryRole,
+    /// See [`HistorySetup::directory_id`].
+    pub directory_id: u128,
     key: String,
     /// The directory of the configuration file.
     folder: PathBuf,
@@ -37,6 +39,7 @@ impl HistoryConfig {
     pub(super) fn take(values: &mut Values, file: &Path, is_used: bool) -> Result<Option<Self>, ConfigError> {
         let config = Self {
             role: HistoryRole::Member,
+            directory_id: 0,
             key: values.text("global.key")?.into(),
             folder: file.parent().unwrap_or(Path::new("")).into(),
             every: values.parse("global.every", span)?,
@@ -58,11 +61,12 @@ impl HistoryConfig {
     /// # Errors
     /// See [`read_secrets`].
     pub fn setup(&self, objects: Arc<dyn Objects>) -> Result<HistorySetup, ConfigError> {
-        let Self { role, every, retain_within, retain_daily, .. } = *self;
+        let Self { role, directory_id, every, retain_within, retain_daily, .. } = *self;
         Ok(HistorySetup {
             objects,
             secrets: read_secrets(&self.key, &self.folder)?,
             role,
+            directory_id,
             every,
             retain_within,
             retain_daily,

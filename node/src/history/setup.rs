@@ -23,6 +23,8 @@ pub struct HistorySetup {
     pub secrets: Secrets,
     /// The node's purpose.
     pub role: HistoryRole,
+    /// A number that differs between the data directories on one kernel, also between copies. 0 for a member.
+    pub directory_id: u128,
     /// Shortest time between two background uploads of a name.
     pub every: Duration,
     /// Age up to which each version is kept. `None` leaves a history's rule as it is.

@@ -84,7 +84,7 @@ impl Uploader {
             epoch: self.segment_in(state)?.epoch.max(tip.epoch()),
             retention: node.setup.retention(tip.head().map(|head| head.terms.retention)),
             hold: node.setup.hold(),
-            boot: node.boot().filter(|_| node.setup.is_fenced()),
+            boot: node.setup.is_fenced().then(|| node.boot()),
         };
         let number = tip.head().map_or(0, |head| head.writer).saturating_add(1);
         let cursor = Cursor { tier: node.tier()?, writer: number, version: tip.version, state: CursorState::Writing };
@@ -99,6 +99,8 @@ impl Uploader {
             return Err(Error::unavailable(format!("the history of {name} changed while its head was taken")));
         }
         self.record(recorded, cursor).await?;
+        node.record_take(self.segment, number).await?;
+        node.end_outage().await;
         self.status().writer = Some(writer.clone());
         // The path may need a base, for a damaged object or a new key.
         self.behind.notify_one();
@@ -248,8 +250,10 @@ impl Uploader {
             from.writer < head.writer && (head.terms.hold == Hold::Removed || self.node.setup.is_mirrored())
         });
         if !is_outdated && tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
-            if tip.lease_of_other_boot(self.node.boot().as_deref()).is_some() {
-                return Err(Error::unavailable("the lease from before this machine's boot has not ended"));
+            if self.node.lease_of_other_boot(&tip).is_some() {
+                return Err(Error::unavailable(
+                    "the lease of an earlier boot, or of a copy of this node, has not ended",
+                ));
             }
             return self.take(&tip, &state).await;
         }

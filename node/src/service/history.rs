@@ -38,7 +38,14 @@ impl Service {
         let service = self.clone();
         let begin = |meter| async move {
             let _job = service.caller.job_share()?;
-            let take = Take { service: &service, histories, request: &request, meter, has_read_tip: false.into() };
+            let take = Take {
+                service: &service,
+                histories,
+                request: &request,
+                meter,
+                has_recorded_start: false.into(),
+                has_read_tip: false.into(),
+            };
             let taken = retry(&service.core.env, request.wait, &|| take.attempt().boxed()).await;
             let taken =
                 taken.or_else(|error| take.offline().filter(|_| error.code == Code::Unavailable).ok_or(error));

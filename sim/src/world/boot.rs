@@ -117,6 +117,7 @@ fn history_setup(machine: &Machine, objects: Arc<dyn Objects>) -> HistorySetup {
         } else {
             HistoryRole::Member
         },
+        directory_id: 0,
         every,
         retain_within: None,
         retain_daily: None,

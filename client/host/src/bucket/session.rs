@@ -154,7 +154,7 @@ impl<'a> Session<'a> {
                         Topic::Lost,
                         None,
                         None,
-                        "another machine has taken the history: stopping",
+                        "another machine has taken the history, or has written versions that this one lacks: stopping",
                     );
                 }
                 status => status,

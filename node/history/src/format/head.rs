@@ -46,7 +46,7 @@ pub struct Terms {
     /// The condition under which another cluster may take the head.
     #[serde(default)]
     pub hold: Hold,
-    /// The boot id of a machine whose lease fences its program. A clone of that machine differs in nothing else.
+    /// An id of the boot and the data directory of a node whose lease fences its program. A clone differs in nothing else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<String>,
 }

@@ -51,6 +51,10 @@ pub async fn describe(core: Arc<Core>) {
 
 /// Returns the id of another process that answers as this node at `address`, if there is one.
 async fn twin(core: &Core, address: &str) -> Option<Uuid> {
+    // Such a copy waits for the lease on its history instead.
+    if core.histories.as_ref().is_some_and(|histories| histories.setup.is_fenced()) {
+        return None;
+    }
     let hello = core.cluster.links.hello(address).await?;
     (hello.incarnation == core.cluster.identity.incarnation && hello.process != core.process).then_some(hello.process)
 }

@@ -21,11 +21,15 @@ use crate::service::errors::answer;
 use crate::service::step::until;
 use crate::support::jobs::Meter;
 
+/// Longest interval between two checks of a lease that an outage has prolonged.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 pub(super) struct Take<'a> {
     pub(super) service: &'a Service,
     pub(super) histories: Arc<Histories>,
     pub(super) request: &'a TakeHistory,
     pub(super) meter: Arc<Meter>,
+    pub(super) has_recorded_start: AtomicBool,
     pub(super) has_read_tip: AtomicBool,
 }
 
@@ -36,9 +40,25 @@ pub(super) fn has_had_owner(segment: &Segment) -> bool {
 
 impl Take<'_> {
     pub(super) async fn attempt(&self) -> Result<Taking, Error> {
-        let _turn = self.histories.turns.wait(&self.request.name).await;
+        let turn = self.histories.turns.wait(&self.request.name).await;
         // The node may just have started.
         self.histories.read_state().await?;
+        self.histories.record_start().await?;
+        self.has_recorded_start.store(true, Ordering::Relaxed);
+        let taking = self.with_store().await;
+        drop(turn);
+        match &taking {
+            Err(error) if error.code == Code::Unavailable => self.histories.record_outage().await,
+            // The caller takes this lease for expired, and would ask again without a pause.
+            Ok(Taking::Leased { tag, left }) if self.request.expired.as_ref() == Some(tag) => {
+                self.service.core.env.clock.sleep(OUTAGE_CHECK_INTERVAL.min(*left)).await
+            }
+            _ => {}
+        }
+        taking
+    }
+
+    async fn with_store(&self) -> Result<Taking, Error> {
         let (tip, state) = self.histories.read_tip(&self.request.name).await?;
         self.has_read_tip.store(true, Ordering::Relaxed);
         self.continue_from(&tip, &state).await
@@ -53,7 +73,7 @@ impl Take<'_> {
         if options.only_import && (is_empty || segment.is_some_and(has_had_owner)) {
             return Ok(Taking::Done(None));
         }
-        let lease = tip.lease_of_other_boot(self.histories.boot().as_deref());
+        let lease = self.histories.lease_of_other_boot(tip);
         let admission = lease.map_or_else(|| tip.admission(state, segment), Admission::AfterLease);
         if let Some(leased) = self.check_holder(tip, admission).await? {
             return Ok(leased);
@@ -93,9 +113,15 @@ impl Take<'_> {
         let TakeHistory { name, options, expired, .. } = self.request;
         let Some(found) = &tip.found else { return Ok(None) };
         match admission {
-            Admission::AfterLease(lease) if expired.as_ref() != Some(&found.tag.0) => {
+            Admission::AfterLease(lease) => {
+                let lease = lease.min(LEASE_MAX);
+                let leased = |left| Taking::Leased { tag: found.tag.0.clone(), left };
+                let rest = self.histories.rest_after_outage(name, &found.tag, lease).await?;
+                if expired.as_ref() == Some(&found.tag.0) {
+                    return Ok((!rest.is_zero()).then(|| leased(rest)));
+                }
                 let age = if options.standby { Duration::ZERO } else { self.histories.age_of_head(name).await? };
-                Ok(Some(Taking::Leased { tag: found.tag.0.clone(), left: lease.min(LEASE_MAX).saturating_sub(age) }))
+                Ok(Some(leased(lease.saturating_sub(age).max(rest))))
             }
             Admission::ByForce if !options.force => {
                 let message = format!("cluster {} writes the history of {name}", found.head.terms.cluster);
@@ -144,7 +170,9 @@ impl Take<'_> {
         let state = self.service.core.now().state;
         let segment = state.by_name(&self.request.name).filter(|it| Some(it.id) == self.request.options.offline)?;
         let is_writing = state.cursors.get(&segment.id)?.state == CursorState::Writing;
-        (is_writing && !self.has_read_tip.load(Ordering::Relaxed)).then(|| Taking::Done(Some(self.taken(segment))))
+        let is_offline =
+            self.has_recorded_start.load(Ordering::Relaxed) && !self.has_read_tip.load(Ordering::Relaxed);
+        (is_writing && is_offline).then(|| Taking::Done(Some(self.taken(segment))))
     }
 
     fn taken(&self, &Segment { id: segment, epoch, head, .. }: &Segment) -> Taken {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use cairn_tests::agent::{Agent, is_gone, process, until_gone};
 use cairn_tests::bucket::Bucket;
@@ -17,7 +18,7 @@ fn node_of(agent: &Agent) -> Pid {
     agent.guard()
 }
 
-fn crash(mut agent: Agent) {
+pub(super) fn crash(mut agent: Agent) {
     let node = node_of(&agent);
     agent.kill();
     until_gone(node);
@@ -125,6 +126,20 @@ fn program_outlasts_an_outage_of_the_store_but_its_stop_fails() {
 }
 
 #[test]
+fn machine_that_has_missed_the_store_waits_for_a_whole_lease_after_its_return() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    stop(resume(&bucket, "b", "", "one")).expect(0);
+    crash(resume(&bucket, "a", "", "one"));
+    let head = fs::File::open(bucket.dir().join("store/names/app/head")).unwrap();
+    head.set_modified(SystemTime::now() - Duration::from_secs(3600)).unwrap();
+    rename(&bucket, "store", "away");
+    start(&bucket, "b", "").end().expect(2);
+    rename(&bucket, "away", "store");
+    until_says(&resume(&bucket, "b", "", "one"), "for the lease of the previous machine");
+}
+
+#[test]
 fn standby_takes_over_from_a_stalled_machine_which_then_stands_by() {
     let bucket = Bucket::in_directory();
     save(&bucket, "one", "");
@@ -175,25 +190,38 @@ fn rollback_waits_for_the_agent_and_replaces_the_files_of_its_crash() {
 }
 
 #[test]
-fn clone_of_a_disk_stands_by_for_the_lease_of_its_original() {
-    // On the same network, the node would notice its twin.
-    const ALONE: &str = r#"ip link set lo up && cd "$0" && exec "$@""#;
+fn copy_on_the_same_kernel_stands_by_for_the_lease_of_its_original() {
     let bucket = Bucket::in_directory();
-    let boot = "R=/proc/sys/kernel/random; cat $R/uuid > id; mount --bind id $R/boot_id";
-    let Some(other_boot) = Namespace::of_mounts(bucket.dir(), boot) else { return };
     save(&bucket, "one", "");
     let original = resume(&bucket, "a", "--standby", "one");
     // A temporary file may vanish during the copy.
     Command::new("cp").args(["-a", "a", "b"]).current_dir(bucket.dir()).output().unwrap();
-    let run = wrapped(
-        &["unshare", "--net", "sh", "-c", ALONE, bucket.dir().to_str().unwrap()],
-        &super::run_command(&bucket, "b", "--standby"),
-    );
-    let mut clone = Agent::start(other_boot.enter(&run));
+    let mut clone = start(&bucket, "b", "--standby");
     clone.until("standing_by");
     write(&bucket, "a", "two");
     stop(original).expect(0);
     assert_eq!(clone.until_output("found "), "two");
+}
+
+#[test]
+fn standby_waits_for_its_own_lease_only_after_a_reboot() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    crash(resume(&bucket, "a", "--standby", "one"));
+    let restarted = resume(&bucket, "a", "--standby", "one");
+    let has_waited =
+        |agent: &Agent| agent.all().iter().any(|line| line.to_string().contains("a lease on the history"));
+    assert!(!has_waited(&restarted));
+    crash(restarted);
+
+    // A clone of the whole disk looks the same.
+    let boot = "R=/proc/sys/kernel/random; cat $R/uuid > id; mount --bind id $R/boot_id";
+    let Some(other_boot) = Namespace::of_mounts(bucket.dir(), boot) else { return };
+    let in_directory = ["sh", "-c", r#"cd "$0" && exec "$@""#, bucket.dir().to_str().unwrap()];
+    let rebooted =
+        Agent::start(other_boot.enter(&wrapped(&in_directory, &super::run_command(&bucket, "a", "--standby"))));
+    assert_eq!(rebooted.until_output("found "), "one");
+    assert!(has_waited(&rebooted));
 }
 
 #[test]

@@ -3,13 +3,14 @@
 //! It prints one line of JSON before it starts: `null`, or the error in its settings.
 
 use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node::config::Config;
 use cairn_node::history::HistoryRole;
+use cairn_store::disk::Disk;
 use serde_json::json;
 
 use crate::args::EmbeddedArgs;
@@ -43,8 +44,14 @@ pub(crate) fn run(args: &EmbeddedArgs) -> Result<u8, Failure> {
 /// Checks all settings, and then creates the cluster unless the directory has it.
 fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     let EmbeddedArgs { store, dir, .. } = args;
+    let bound = durable::read(&dir.join(URL_FILE));
+    let url = store.url().inspect_err(|_| {
+        // The store may be a directory on a file system that is not mounted. The refusal matters more than a failure here.
+        if matches!(bound, Ok(Some(_))) {
+            let _ = Disk::unchecked(dir).mark_outage();
+        }
+    })?;
     store.open()?;
-    let url = store.url()?;
     let flags =
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
     // The variables of this machine's own node must not apply.

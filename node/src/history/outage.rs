@@ -1,0 +1,84 @@
+//! Lets a live owner renew its lease first after an outage of the store (R24).
+//!
+//! An unchanged head proves nothing about its owner if the store was unreachable. A node whose own take has failed
+//! therefore waits for one whole lease, counted from its next successful write. A service manager restarts a failed
+//! agent, so the data directory records the outage too.
+
+use std::time::Duration;
+
+use cairn_client_protocol::api::Error;
+use cairn_node_history::host::Tag;
+use cairn_store::disk::Disk;
+use cairn_store::name::Name;
+use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
+
+use super::Histories;
+
+/// This node's knowledge of the last outage. `None` until the data directory has been read.
+#[derive(Default)]
+pub(super) struct OutageRecord(Mutex<Option<Outage>>);
+
+struct Outage {
+    contact: Contact,
+    is_on_disk: bool,
+}
+
+enum Contact {
+    /// No outage is known.
+    Steady,
+    /// The store has accepted no write since a failure.
+    Lost,
+    /// The store has accepted one at this time, when the head of this name had this tag.
+    Regained(Duration, Name, Tag),
+}
+
+impl Histories {
+    /// Records that a take has failed for lack of the store.
+    pub(crate) async fn record_outage(&self) {
+        let mut outage = self.outage().await;
+        outage.contact = Contact::Lost;
+        if !outage.is_on_disk {
+            match self.env.on_disk(Disk::mark_outage).await {
+                Ok(()) => outage.is_on_disk = true,
+                Err(error) => tracing::error!(%error, "failed to record an outage of global storage"),
+            }
+        }
+    }
+
+    /// Returns the time for which the owner of a head with this tag may still be recovering from an outage.
+    pub(crate) async fn rest_after_outage(&self, name: &Name, tag: &Tag, lease: Duration) -> Result<Duration, Error> {
+        let is_lost = matches!(self.outage().await.contact, Contact::Lost);
+        if is_lost {
+            // A store that can only be read renews no lease.
+            self.probe(name).await?;
+            self.outage().await.contact = Contact::Regained(self.env.clock.now(), name.clone(), tag.clone());
+        }
+        let (rest, has_renewed) = match &self.outage().await.contact {
+            Contact::Steady => (Duration::ZERO, false),
+            Contact::Lost => (lease, false),
+            Contact::Regained(at, first_name, first_tag) => {
+                ((*at + lease).saturating_sub(self.env.clock.now()), first_name == name && first_tag != tag)
+            }
+        };
+        if has_renewed {
+            self.end_outage().await;
+        }
+        Ok(rest)
+    }
+
+    /// Spares later processes the wait, once a head has been replaced since the outage.
+    pub(super) async fn end_outage(&self) {
+        let mut outage = self.outage().await;
+        // A mark that stays only delays one takeover.
+        if outage.is_on_disk && self.env.on_disk(Disk::remove_outage_mark).await.is_ok() {
+            outage.is_on_disk = false;
+        }
+    }
+
+    async fn outage(&self) -> MappedMutexGuard<'_, Outage> {
+        let known = self.outage.0.lock().await;
+        let is_on_disk = known.is_none() && self.env.on_disk(Disk::has_outage_mark).await.unwrap_or(true);
+        let contact = if is_on_disk { Contact::Lost } else { Contact::Steady };
+        MutexGuard::map(known, |known| known.get_or_insert(Outage { contact, is_on_disk }))
+    }
+}

@@ -1,0 +1,47 @@
+//! The files in which a node remembers its earlier runs for the histories in global storage (R26).
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use super::layout::{Disk, at};
+
+/// Maximum size of the record of restarts, in bytes. A name needs about 80.
+const RESTARTS_BYTES_MAX: u64 = 128 << 20;
+
+impl Disk {
+    /// Returns the record of the writers that a restart has ended, or `None` if there is none.
+    pub fn read_restarts(&self) -> io::Result<Option<Vec<u8>>> {
+        match self.files.read(&self.restarts(), RESTARTS_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(at(&self.restarts())),
+        }
+    }
+
+    /// Replaces that record atomically and durably.
+    pub fn write_restarts(&self, bytes: &[u8]) -> io::Result<()> {
+        self.replace(&self.restarts(), &self.restarts().with_extension("tmp"), |file| file.append(bytes))
+    }
+
+    /// Returns whether an outage of global storage is recorded.
+    pub fn has_outage_mark(&self) -> io::Result<bool> {
+        self.exists(&self.outage_mark())
+    }
+
+    /// Durably records an outage of global storage.
+    pub fn mark_outage(&self) -> io::Result<()> {
+        self.replace(&self.outage_mark(), &self.outage_mark().with_extension("tmp"), |_| Ok(()))
+    }
+
+    /// Removes the record of an outage. A crash may bring it back.
+    pub fn remove_outage_mark(&self) -> io::Result<()> {
+        self.remove(&self.outage_mark()).map(drop)
+    }
+
+    fn restarts(&self) -> PathBuf {
+        self.dir().join("history-restarts")
+    }
+
+    fn outage_mark(&self) -> PathBuf {
+        self.dir().join("history-outage")
+    }
+}
