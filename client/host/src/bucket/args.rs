@@ -43,6 +43,11 @@ pub struct ToArgs {
 }
 
 impl ToArgs {
+    /// Returns the flags of a command that needs an existing history.
+    pub fn for_existing() -> Self {
+        Self { must_exist: true, ..Self::default() }
+    }
+
     /// Returns the store, or `None` without `--to`.
     pub fn store(&self) -> Option<Store> {
         Some(Store { url: self.to.clone()?, unencrypted: self.unencrypted })

@@ -17,6 +17,7 @@ use cairn_client_protocol::key::local::OPERATOR_FILE;
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::connection::dial::KeyConnect;
 use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
@@ -58,10 +59,12 @@ pub struct EmbeddedNode {
 }
 
 impl EmbeddedNode {
-    /// Starts a node that writes to the store, in `dir` or in a temporary directory.
+    /// Starts a node that writes to the store, in `dir` or in a temporary directory. `name` is the one that
+    /// `--must-exist` refers to, and `None` stands for any.
     pub async fn writing(
         store: &Store,
         args: &ToArgs,
+        name: Option<&Name>,
         dir: Option<&Path>,
         lease: Duration,
         coupling: Coupling,
@@ -72,6 +75,9 @@ impl EmbeddedNode {
             Coupling::Fenced => Some("--fenced"),
             Coupling::Mirrored => Some("--mirrored"),
         });
+        if args.must_exist {
+            command.arg("--must-exist").args(name.map(|name| format!("--name={name}")));
+        }
         command.args(args.retain_within.map(|age| format!("--set=global.retain_within={}ms", age.as_millis())));
         command.args(args.retain_daily.map(|days| format!("--set=global.retain_daily={days}")));
         match dir {

@@ -58,8 +58,15 @@ impl<'a> Session<'a> {
             .try_for_each(|path| check_outside(state, path))?;
         let standby = config.settings.standby;
         let coupling = if standby { Coupling::Fenced } else { Coupling::Loose };
-        let node =
-            EmbeddedNode::writing(store, args, Some(&dir), config.lease.unwrap_or(LEASE_DEFAULT), coupling).await?;
+        let node = EmbeddedNode::writing(
+            store,
+            args,
+            Some(&config.name),
+            Some(&dir),
+            config.lease.unwrap_or(LEASE_DEFAULT),
+            coupling,
+        )
+        .await?;
         let options = TakeOptions { standby, ..args.take_options(state.kind().unwrap_or(Kind::File)) };
         Ok(Self { node, is_behind: Arc::default(), options, config, state, notes })
     }

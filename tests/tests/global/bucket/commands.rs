@@ -84,6 +84,28 @@ fn wrong_key_or_place_never_starts_the_program() {
 }
 
 #[test]
+fn start_that_must_exist_refuses_records_nothing() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "one", "");
+    bucket.folder("store/typo");
+    bucket.folder("store/other");
+    bucket.cairn("save other laptop/state --to URL/other").expect(0);
+    let before = below(&bucket.folder("store"));
+    for url in ["URL/typo", "URL/other"] {
+        bucket.cairn(&format!("run app --state state --to {url} --must-exist -- true")).expect(3);
+        bucket.cairn(&format!("rollback app --to {url} --version 1")).expect(3);
+    }
+    assert_eq!(below(&bucket.folder("store")), before);
+    assert!(!bucket.dir().join(".state.cairn-node").exists());
+
+    // This refusal comes from the node, which has then recorded the URL.
+    bucket.cairn("save app laptop/state --to URL/other --unencrypted").expect(0);
+    bucket.cairn("run app --state state --to URL/other --must-exist -- true").expect(8);
+    assert_eq!(bucket.cairn("run app --state state --to URL --must-exist -- cat state").expect(0).text(), "one");
+    bucket.cairn("run app --state state --to URL/other --must-exist -- true").expect(2);
+}
+
+#[test]
 fn closed_file_that_grows_does_not_upload_the_files_after_it() {
     let bucket = Bucket::in_directory();
     files::random(&bucket.folder("state"), "z", 2 << 20, 1);

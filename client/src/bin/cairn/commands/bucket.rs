@@ -38,9 +38,9 @@ pub(crate) async fn save(
     mut args: SaveArgs,
     output: &Output,
 ) -> Result<u8, Report> {
+    let dir = args.bucket.node_dir.as_deref();
     let node =
-        EmbeddedNode::writing(store, &args.bucket, args.bucket.node_dir.as_deref(), LEASE_DEFAULT, Coupling::Loose)
-            .await?;
+        EmbeddedNode::writing(store, &args.bucket, Some(&args.name), dir, LEASE_DEFAULT, Coupling::Loose).await?;
     let client = node.client(globals.timeout());
     let name = args.name.clone();
     let options = args.bucket.take_options(if args.file.is_dir() { Kind::Tree } else { Kind::File });
@@ -103,7 +103,15 @@ pub(crate) async fn rollback(
     mut args: RollbackArgs,
     output: &Output,
 ) -> Result<u8, Report> {
-    let node = EmbeddedNode::writing(store, &ToArgs::default(), None, LEASE_DEFAULT, Coupling::Loose).await?;
+    let node = EmbeddedNode::writing(
+        store,
+        &ToArgs::for_existing(),
+        args.names.names.first(),
+        None,
+        LEASE_DEFAULT,
+        Coupling::Loose,
+    )
+    .await?;
     let client = node.client(globals.timeout());
     let which = take_choice(&mut args.which);
     for name in &args.names.names {

@@ -60,7 +60,8 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     let store = bucket.store().ok_or_else(|| Report::invalid("there is no bucket", "pass --to"))?;
     let new_dir = bucket.node_dir.as_ref().filter(|dir| !dir.exists());
     let node =
-        EmbeddedNode::writing(&store, &bucket, bucket.node_dir.as_deref(), LEASE_DEFAULT, Coupling::Mirrored).await?;
+        EmbeddedNode::writing(&store, &bucket, None, bucket.node_dir.as_deref(), LEASE_DEFAULT, Coupling::Mirrored)
+            .await?;
     let client = node.client(globals.timeout());
     let serve = async {
         take_all(&client, &store, &bucket).await?;

@@ -31,6 +31,12 @@ pub(crate) struct EmbeddedArgs {
     /// Acknowledge only uploaded saves, and delete the histories of removed names.
     #[arg(long, conflicts_with = "fenced")]
     pub(crate) mirrored: bool,
+    /// Refuse to create the data directory for a store that was never used.
+    #[arg(long)]
+    pub(crate) must_exist: bool,
+    /// Also refuse that for a store that lacks this name.
+    #[arg(long, requires = "must_exist")]
+    pub(crate) name: Option<Name>,
     /// Set a configuration key.
     #[arg(long)]
     pub(crate) set: Vec<String>,

@@ -2,25 +2,34 @@
 //!
 //! It prints one line of JSON before it starts: `null`, or the error in its settings.
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, DirEntry};
+use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node::config::Config;
+use cairn_node::env::ObjectError;
+use cairn_node::global::history::HistoryHost;
 use cairn_node::history::HistoryRole;
+use cairn_node_history::History;
+use cairn_node_history::format::secrets::Secrets;
+use cairn_store::archive::key::MARK;
 use cairn_store::disk::Disk;
 use serde_json::json;
 
 use crate::args::EmbeddedArgs;
 use crate::commands::{init, start};
 use crate::data_dir::{Folder, durable, identity, local_keys};
-use crate::failure::{CONFIG, CONFLICT, Failure, USAGE};
-use crate::output;
+use crate::failure::{CONFIG, CONFLICT, Failure, NOT_FOUND, USAGE};
+use crate::{output, small_runtime};
 
 /// The file in the data directory that names the node's store.
 const URL_FILE: &str = "url";
+/// Time-out of the check for `--must-exist`.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
 const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
@@ -51,7 +60,7 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
             let _ = Disk::unchecked(dir).mark_outage();
         }
     })?;
-    store.open()?;
+    let (host, secrets) = store.open()?;
     let flags =
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
     // The variables of this machine's own node must not apply.
@@ -61,15 +70,63 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         lease => HistoryRole::Embedded { lease, is_fenced: args.fenced },
     };
     config.history.iter_mut().for_each(|history| history.role = args.lease_ms.map_or(HistoryRole::Reader, embedded));
-    bind_to_store(dir, url.split('?').next().unwrap_or(&url).trim_end_matches('/'))?;
+    let place = url.split('?').next().unwrap_or(&url).trim_end_matches('/');
+    let bound = bound.ok().flatten();
+    if args.must_exist && bound.as_deref() != Some(place) && !has_copies(dir) {
+        small_runtime()?.block_on(check_exists(args, host, secrets))?;
+        // An earlier start has failed, perhaps at a mistyped URL that nobody answers. This one cannot begin a history.
+        if bound.is_some() {
+            let _stopped = identity(dir)?.map(|_| open_folder(dir, &config)).transpose()?;
+            durable::write(&dir.join(URL_FILE), place)?;
+        }
+    }
+    bind_to_store(dir, place)?;
     if identity(dir)?.is_none() {
         init::found(&config, None)?;
     }
-    Folder::open(dir, &config.file).map_err(|failure| match failure.exit {
+    open_folder(dir, &config)?;
+    let directory = dir.metadata().map_err(Failure::io(format!("cannot read {}", dir.display())))?;
+    let directory_id = u128::from(directory.dev()) << u64::BITS | u128::from(directory.ino());
+    config.history.iter_mut().for_each(|history| history.directory_id = directory_id);
+    Ok(config)
+}
+
+fn open_folder(dir: &Path, config: &Config) -> Result<Folder, Failure> {
+    let opened = Folder::open(dir, &config.file).map_err(|failure| match failure.exit {
         CONFLICT => failure.hint("run only one command with --to for each state"),
         _ => failure,
-    })?;
-    Ok(config)
+    });
+    opened.map(|(folder, _)| folder)
+}
+
+/// Returns whether a data directory has the files of any version. A directory that cannot be read may have some.
+fn has_copies(dir: &Path) -> bool {
+    let is_used = |shard: DirEntry| shard.path().read_dir().map_or(true, |mut files| files.next().is_some());
+    match dir.join("segments").read_dir() {
+        Ok(mut entries) => entries.any(|entry| entry.map_or(true, is_used)),
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    }
+}
+
+/// Refuses a mistyped URL before the node has written its mark there, or has bound its directory to it.
+/// The take reports all other faults, and retries them.
+async fn check_exists(args: &EmbeddedArgs, host: Arc<HistoryHost>, secrets: Secrets) -> Result<(), Failure> {
+    let is_missing = async {
+        match (host.objects.size(MARK).await, &args.name) {
+            (Ok(_), Some(name)) => {
+                let head = History::new(host.clone(), secrets, name).head().await;
+                head.is_ok_and(|found| found.is_none())
+            }
+            (mark, _) => matches!(mark, Err(ObjectError::Missing)),
+        }
+    };
+    if tokio::time::timeout(CHECK_TIMEOUT, is_missing).await != Ok(true) {
+        return Ok(());
+    }
+    let what = args.name.as_ref().map_or_else(|| "history".into(), |name| format!("version of {name}"));
+    Err(Failure::new(format!("{} has no {what}", host.objects.address()))
+        .exit(NOT_FOUND)
+        .hint("check the URL and the name"))
 }
 
 /// Creates the directory for one store. A mistyped URL would otherwise begin a second history in silence.
@@ -80,9 +137,8 @@ fn bind_to_store(dir: &Path, url: &str) -> Result<(), Failure> {
         .mode(0o700)
         .create(dir)
         .map_err(Failure::io(format!("cannot create {shown}")))?;
-    let is_foreign = |entry: std::fs::DirEntry| {
-        entry.path().file_stem().is_none_or(|stem| stem != URL_FILE && stem != "lost+found")
-    };
+    let is_foreign =
+        |entry: DirEntry| entry.path().file_stem().is_none_or(|stem| stem != URL_FILE && stem != "lost+found");
     let failure = match durable::read(&dir.join(URL_FILE))? {
         Some(known) if known == url => return Ok(()),
         Some(known) => Failure::new(format!("this state is saved to {known}, not to {url}"))
@@ -98,6 +154,7 @@ fn bind_to_store(dir: &Path, url: &str) -> Result<(), Failure> {
 fn for_parent(failure: &Failure) -> Error {
     let code = match failure.exit {
         USAGE | CONFIG => Code::Invalid,
+        NOT_FOUND => Code::NotFound,
         CONFLICT => Code::Conflict,
         _ => Code::Internal,
     };
