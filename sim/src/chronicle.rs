@@ -21,7 +21,7 @@ use imbl::ordmap::DiffItem;
 type Key = (Name, Epoch, Version);
 
 /// The record of all committed changes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Chronicle {
     events: BTreeMap<u64, Arc<[Event]>>,
     /// The newest revision that any node has applied.
@@ -38,7 +38,7 @@ pub struct Chronicle {
 }
 
 /// The range of revisions during which a node was draining.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Drain {
     node: NodeName,
     begun: u64,

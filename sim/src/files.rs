@@ -267,6 +267,25 @@ impl Files {
         loss
     }
 
+    /// Returns a durable copy of the files as readers see them, with the same hard links.
+    pub fn snapshot(&self) -> Self {
+        let mut snapshot = Self::new(self.capacity);
+        let mut copies: Vec<(&File, File)> = Vec::new();
+        for (path, file) in &self.names {
+            let linked = copies.iter().find(|(original, _)| original.is_same(file)).map(|(_, copy)| copy.clone());
+            let copy = linked.unwrap_or_else(|| {
+                let copy = File::default();
+                file.with(|bytes| copy.append(bytes));
+                copy.sync();
+                copy
+            });
+            snapshot.put(path, &copy);
+            copies.push((file, copy));
+        }
+        snapshot.durable = snapshot.names.clone();
+        snapshot
+    }
+
     /// Deletes everything, as if the disk had been replaced.
     pub fn wipe(&mut self) {
         *self = Self::new(self.capacity);

@@ -77,6 +77,17 @@ impl LogStore {
         *inner = Inner { slowness: inner.slowness, ..Inner::default() };
     }
 
+    /// Returns another device, on which all records so far are durable.
+    pub fn snapshot(&self) -> Self {
+        let live = self.lock().live.clone();
+        Self(Arc::new(Inner { durable: live.clone(), live, ..Inner::default() }.into()))
+    }
+
+    /// Replaces the contents with those of a snapshot. The machine must be off.
+    pub fn restore(&self, snapshot: Self) {
+        *self.lock() = std::mem::take(&mut snapshot.lock());
+    }
+
     /// Makes the n-th flush from now fail, and every later one until the next crash. Its waiters get an error, and
     /// the node must stop.
     pub fn fail_after(&self, flushes: u32) {

@@ -124,6 +124,11 @@ impl Store {
         self.lock().shelf.delete_by_hand(key).with_context(|| format!("object {key} does not exist"))
     }
 
+    /// Gives an object an earlier content, as if by hand.
+    pub fn put_back(&self, key: &str, bytes: Bytes) {
+        self.apply(Write::Put(key.to_owned(), bytes));
+    }
+
     /// Whether a fault has damaged or deleted the object, and it has not been written again since.
     pub fn is_damaged(&self, key: &str) -> bool {
         self.lock().shelf.is_damaged(key)

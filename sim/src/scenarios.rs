@@ -30,6 +30,7 @@ mod local_acks;
 mod long_uploads;
 mod many_objects;
 mod members;
+mod operator;
 mod outages;
 mod partition;
 mod patches;
@@ -107,6 +108,7 @@ pub static ALL: &[Play] = &[
     play!(long_uploads, slow_uploads()),
     play!(histories, histories::spec()),
     play!(rivals, Spec { rivals: 2, ..histories::spec() }),
+    play!(operator, Spec { executors: 1, rivals: 2, ..histories::spec() }),
     play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),
     play!(reply_shares, Spec { executors: 1, ..Spec::default() }),
     play!(busy_holder, Spec { executors: 2, step: Duration::from_millis(5), ..Spec::default() }),

@@ -88,6 +88,11 @@ fn clusters_on_one_faulty_bucket_never_mix_their_histories() {
 }
 
 #[test]
+fn history_survives_an_old_head_a_restored_machine_and_an_uneven_outage() {
+    play("operator");
+}
+
+#[test]
 fn uploads_continue_between_scans_and_the_sweep_is_concurrent() {
     play("many_objects");
 }

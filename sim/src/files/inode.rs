@@ -114,9 +114,14 @@ impl File {
         Ok(())
     }
 
+    /// Whether both are links to one file.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// Whether both are links to one file in which a byte was inverted.
     pub fn shares_damage_with(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) && self.lock().is_flipped
+        self.is_same(other) && self.lock().is_flipped
     }
 
     /// Returns the space that the file occupies while it is linked, in bytes.

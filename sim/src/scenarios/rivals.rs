@@ -68,16 +68,16 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
 }
 
 /// A cluster with its program.
-struct Site<'a> {
-    cluster: &'a Cluster,
-    node: &'a str,
-    state: Vec<u8>,
+pub(super) struct Site<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) node: &'a str,
+    pub(super) state: Vec<u8>,
     /// The last state that was saved with [`Ack::Global`].
     acknowledged: Vec<u8>,
 }
 
 impl<'a> Site<'a> {
-    async fn of(cluster: &'a Cluster) -> anyhow::Result<Self> {
+    pub(super) async fn of(cluster: &'a Cluster) -> anyhow::Result<Self> {
         until_reached(cluster).await?;
         let node = &cluster.machines().first().context("the cluster has no machine")?.name;
         Ok(Self { cluster, node, state: cluster.rng.bytes(FIRST_BYTES), acknowledged: Vec::new() })
@@ -87,7 +87,7 @@ impl<'a> Site<'a> {
         self.cluster.machines().iter().map(|machine| machine.name.as_str()).collect()
     }
 
-    fn disturb(&self, fault: Fault) {
+    pub(super) fn disturb(&self, fault: Fault) {
         self.machines().into_iter().for_each(|machine| self.cluster.objects.fail(Some(machine), fault));
     }
 
@@ -110,7 +110,7 @@ impl<'a> Site<'a> {
     }
 
     /// Takes the history, and continues from the state that its own cluster then has.
-    async fn take(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn take(&mut self) -> anyhow::Result<()> {
         let name = NAME.parse()?;
         let options = TakeOptions { create: Some(Kind::File), replace: true, force: true, ..TakeOptions::default() };
         self.cluster.forget(&name, None);
@@ -140,7 +140,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns whether the save was acknowledged.
-    async fn save(&mut self, ack: Ack) -> anyhow::Result<bool> {
+    pub(super) async fn save(&mut self, ack: Ack) -> anyhow::Result<bool> {
         self.state.extend(self.cluster.rng.bytes(8));
         let replicas = u8::try_from(self.machines().len() - 1)?;
         let request = SaveRequest { ack, replicas, wait: WAIT, ..self.cluster.save_request(NAME)? };
@@ -153,7 +153,7 @@ impl<'a> Site<'a> {
 }
 
 /// Checks that each version continues the one before it, and returns the newest.
-async fn read_lineage(history: &History) -> anyhow::Result<Vec<u8>> {
+pub(super) async fn read_lineage(history: &History) -> anyhow::Result<Vec<u8>> {
     let mut before = Vec::new();
     for (version, _) in history.versions().await? {
         let mut restore = Restore::open(history, Choice::Number(version)).await?;

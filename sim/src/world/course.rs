@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 const STATES_KEPT: usize = 512;
 
 /// The most recent states of the replayed log.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Course {
     steps: BTreeMap<u64, Step>,
 }

@@ -28,7 +28,7 @@ use super::Spec;
 use super::boot::TooOld;
 use crate::clock::Skew;
 use crate::disk::{Failure, MemDisk};
-use crate::files::Loss;
+use crate::files::{Files, Loss};
 use crate::log::LogStore;
 use crate::net::Recorder;
 use crate::rng::SplitMix;
@@ -434,6 +434,17 @@ impl Machine {
             let sum = self.losses.get();
             self.losses.set(Loss { lost: sum.lost + lost, torn: sum.torn + torn });
         }
+    }
+
+    /// Returns a copy of both disks, as of one instant.
+    pub fn snapshot(&self) -> (Files, LogStore) {
+        (self.disk.with_files(|files| files.snapshot()), self.log.snapshot())
+    }
+
+    /// Replaces both disks with a snapshot. The machine must be off.
+    pub fn restore(&self, (files, log): (Files, LogStore)) {
+        self.disk.with_files(|current| *current = files);
+        self.log.restore(log);
     }
 
     /// Discards the node but keeps its copies. The machine must be off.

@@ -34,7 +34,7 @@ const STEP_MAX: Duration = Duration::from_secs(1);
 const FULL_CHECK_EVERY: u64 = 16;
 
 /// Observes every state that a node publishes, and every leader.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Oracle {
     /// The committed changes.
     pub chronicle: Chronicle,
@@ -63,14 +63,14 @@ pub struct Oracle {
 }
 
 /// The sum of a clock's jumps at the last check, and whether its machine was the leader then.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Clock {
     jumped: Duration,
     led: bool,
 }
 
 /// A copy that was added to a version after its commit.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Confirmed {
     name: Name,
     version: Version,
