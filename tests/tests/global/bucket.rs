@@ -3,6 +3,7 @@
 mod clusters;
 mod commands;
 mod machines;
+mod releases;
 mod server;
 
 use std::fs;

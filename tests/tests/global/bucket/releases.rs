@@ -1,0 +1,76 @@
+//! An agent of 0.4.0 and one of this build take a history over from each other.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use cairn_tests::agent::Agent;
+use cairn_tests::bins;
+use cairn_tests::bucket::Bucket;
+use cairn_tests::released::V0_4_0;
+
+use super::machines::crash;
+use super::{load, run_command, stop, upload, write};
+
+/// Starts an agent of `cairn`, which runs the `cairnd` beside it, and checks the state with which its program begins.
+#[track_caller]
+fn resume_with(cairn: &Path, bucket: &Bucket, machine: &str, flags: &str, expected: &str) -> Agent {
+    let own = run_command(bucket, machine, flags);
+    let mut command = Command::new(cairn);
+    command.args(own.get_args()).current_dir(bucket.dir());
+    command.envs(own.get_envs().filter_map(|(key, value)| Some((key, value?))));
+    let agent = Agent::start(command);
+    assert_eq!(agent.until_output("found "), expected, "{cairn:?}");
+    agent
+}
+
+#[test]
+fn machines_of_both_releases_take_over_after_a_stop_and_after_a_crash() {
+    let Some((_, old)) = V0_4_0.programs() else { return };
+    let machines = [(&old, "a"), (&bins::cairn(), "b")];
+    let bucket = Bucket::in_directory();
+    let mut text = String::new();
+    // Each release follows the other one after each kind of end. Only a standby's head names its boot.
+    for (round, flags) in ["", "", "--standby", "--standby", ""].into_iter().enumerate() {
+        let (cairn, machine) = machines[round % 2];
+        let mut agent = resume_with(cairn, &bucket, machine, flags, &text);
+        text += machine;
+        upload(&bucket, machine, &mut agent, &text);
+        match flags {
+            "" => drop(stop(agent).expect(0)),
+            _ => crash(agent),
+        }
+    }
+    assert_eq!(load(&bucket, ""), "ababa");
+    bucket.cairn("global verify URL").expect(0);
+}
+
+#[test]
+fn one_machine_keeps_its_unsaved_files_through_an_upgrade_and_back() {
+    let Some((_, old)) = V0_4_0.programs() else { return };
+    let new = bins::cairn();
+    let bucket = Bucket::in_directory();
+    let mut text = String::new();
+    let mut work_and_crash = |cairn: &Path| {
+        let mut agent = resume_with(cairn, &bucket, "a", "", &text);
+        text += "saved,";
+        upload(&bucket, "a", &mut agent, &text);
+        text += "unsaved,";
+        write(&bucket, "a", &text);
+        crash(agent);
+    };
+    [&old, &new, &old, &new].into_iter().for_each(|cairn| work_and_crash(cairn));
+    let agent = resume_with(&old, &bucket, "a", "", &text);
+    write(&bucket, "a", "stopped");
+    stop(agent).expect(0);
+
+    // 0.4.0 cannot open the directory of a node that a later release has created.
+    let node_dir = bucket.dir().join("a/.state.cairn-node");
+    fs::remove_dir_all(&node_dir).unwrap();
+    let mut agent = resume_with(&new, &bucket, "a", "", "stopped");
+    upload(&bucket, "a", &mut agent, "last");
+    stop(agent).expect(0);
+    fs::remove_dir_all(&node_dir).unwrap();
+    stop(resume_with(&old, &bucket, "a", "", "last")).expect(0);
+    assert!(!bucket.folder("a").join("state.replaced").exists());
+}
