@@ -21,10 +21,12 @@ pub(super) struct OutageRecord(Mutex<Option<Outage>>);
 struct Outage {
     contact: Contact,
     is_on_disk: bool,
+    /// A head that has stayed unchanged for a whole wait. A later failure does not revive its lease.
+    expired: Option<Tag>,
 }
 
 enum Contact {
-    /// No outage is known.
+    /// No outage is known, or an owner has renewed its lease since.
     Steady,
     /// The store has accepted no write since a failure.
     Lost,
@@ -33,10 +35,13 @@ enum Contact {
 }
 
 impl Histories {
-    /// Records that a take has failed for lack of the store.
-    pub(crate) async fn record_outage(&self) {
+    /// Records that a take has failed for lack of the store. If it could read the tip, a running wait is not begun
+    /// again, or a store that fails some writes would prevent every takeover.
+    pub(crate) async fn record_outage(&self, could_read: bool) {
         let mut outage = self.outage().await;
-        outage.contact = Contact::Lost;
+        if !could_read || matches!(outage.contact, Contact::Steady) {
+            outage.contact = Contact::Lost;
+        }
         if !outage.is_on_disk {
             match self.env.on_disk(Disk::mark_outage).await {
                 Ok(()) => outage.is_on_disk = true,
@@ -47,21 +52,25 @@ impl Histories {
 
     /// Returns the time for which the owner of a head with this tag may still be recovering from an outage.
     pub(crate) async fn rest_after_outage(&self, name: &Name, tag: &Tag, lease: Duration) -> Result<Duration, Error> {
-        let is_lost = matches!(self.outage().await.contact, Contact::Lost);
-        if is_lost {
+        let mut outage = self.outage().await;
+        if outage.expired.as_ref() == Some(tag) {
+            return Ok(Duration::ZERO);
+        }
+        if matches!(outage.contact, Contact::Lost) {
             // A store that can only be read renews no lease.
             self.probe(name).await?;
-            self.outage().await.contact = Contact::Regained(self.env.clock.now(), name.clone(), tag.clone());
+            outage.contact = Contact::Regained(self.env.clock.now(), name.clone(), tag.clone());
         }
-        let (rest, has_renewed) = match &self.outage().await.contact {
-            Contact::Steady => (Duration::ZERO, false),
-            Contact::Lost => (lease, false),
-            Contact::Regained(at, first_name, first_tag) => {
-                ((*at + lease).saturating_sub(self.env.clock.now()), first_name == name && first_tag != tag)
-            }
-        };
-        if has_renewed {
+        let Contact::Regained(at, first_name, first_tag) = &outage.contact else { return Ok(Duration::ZERO) };
+        let rest = (*at + lease).saturating_sub(self.env.clock.now());
+        if first_name == name && first_tag != tag {
+            outage.contact = Contact::Steady;
+            drop(outage);
             self.end_outage().await;
+            return Ok(Duration::ZERO);
+        }
+        if rest.is_zero() && first_tag == tag {
+            outage.expired = Some(tag.clone());
         }
         Ok(rest)
     }
@@ -79,6 +88,6 @@ impl Histories {
         let known = self.outage.0.lock().await;
         let is_on_disk = known.is_none() && self.env.on_disk(Disk::has_outage_mark).await.unwrap_or(true);
         let contact = if is_on_disk { Contact::Lost } else { Contact::Steady };
-        MutexGuard::map(known, |known| known.get_or_insert(Outage { contact, is_on_disk }))
+        MutexGuard::map(known, |known| known.get_or_insert(Outage { contact, is_on_disk, expired: None }))
     }
 }

@@ -45,10 +45,16 @@ impl Take<'_> {
         self.histories.read_state().await?;
         self.histories.record_start().await?;
         self.has_recorded_start.store(true, Ordering::Relaxed);
-        let taking = self.with_store().await;
+        let read = self.histories.read_tip(&self.request.name).await;
+        let could_read = read.is_ok();
+        self.has_read_tip.fetch_or(could_read, Ordering::Relaxed);
+        let taking = match read {
+            Ok((tip, state)) => self.continue_from(&tip, &state).await,
+            Err(error) => Err(error),
+        };
         drop(turn);
         match &taking {
-            Err(error) if error.code == Code::Unavailable => self.histories.record_outage().await,
+            Err(error) if error.code == Code::Unavailable => self.histories.record_outage(could_read).await,
             // The caller takes this lease for expired, and would ask again without a pause.
             Ok(Taking::Leased { tag, left }) if self.request.expired.as_ref() == Some(tag) => {
                 self.service.core.env.clock.sleep(OUTAGE_CHECK_INTERVAL.min(*left)).await
@@ -56,12 +62,6 @@ impl Take<'_> {
             _ => {}
         }
         taking
-    }
-
-    async fn with_store(&self) -> Result<Taking, Error> {
-        let (tip, state) = self.histories.read_tip(&self.request.name).await?;
-        self.has_read_tip.store(true, Ordering::Relaxed);
-        self.continue_from(&tip, &state).await
     }
 
     async fn continue_from(&self, tip: &Tip, state: &State) -> Result<Taking, Error> {
@@ -120,8 +120,9 @@ impl Take<'_> {
                 if expired.as_ref() == Some(&found.tag.0) {
                     return Ok((!rest.is_zero()).then(|| leased(rest)));
                 }
-                let age = if options.standby { Duration::ZERO } else { self.histories.age_of_head(name).await? };
-                Ok(Some(leased(lease.saturating_sub(age).max(rest))))
+                let ignores_age = options.standby || !rest.is_zero();
+                let age = if ignores_age { Duration::ZERO } else { self.histories.age_of_head(name).await? };
+                Ok(Some(leased(lease.saturating_sub(age))))
             }
             Admission::ByForce if !options.force => {
                 let message = format!("cluster {} writes the history of {name}", found.head.terms.cluster);
