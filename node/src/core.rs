@@ -2,12 +2,14 @@
 //!
 //! - [`repair_jobs`]: the leader's running repairs;
 //! - [`agent_status`]: the failover agents on this machine; `applications`: those of all members;
-//! - `survey`, [`census`]: the problems of all segments, and their numbers.
+//! - `survey`, [`census`]: the problems of all segments, and their numbers;
+//! - `state_sizes`: the files and bytes that each application has saved.
 
 pub mod agent_status;
 pub(crate) mod applications;
 pub mod census;
 pub mod repair_jobs;
+pub(crate) mod state_sizes;
 pub(crate) mod survey;
 
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use crate::commit_log::Logs;
 use crate::core::agent_status::Agents;
 use crate::core::applications::Assessments;
 use crate::core::repair_jobs::RepairJobs;
+use crate::core::state_sizes::StateSizes;
 use crate::core::survey::SurveyCache;
 use crate::env::Env;
 use crate::global::GlobalStorage;
@@ -83,6 +86,7 @@ pub struct Core {
     pub agents: Agents,
     pub(crate) assessments: Assessments,
     pub(crate) surveys: Arc<Mutex<SurveyCache>>,
+    pub(crate) state_sizes: StateSizes,
 }
 
 /// The requests of clients that this node is serving.
@@ -162,6 +166,7 @@ impl Core {
             agents: Agents::default(),
             assessments: Assessments::default(),
             surveys: Arc::default(),
+            state_sizes: StateSizes::default(),
         }
     }
 

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Right;
 use crate::id::NodeId;
+use crate::level::Level;
+use crate::safety::Cause;
 use crate::segment::{Epoch, Version};
 use crate::time::{LogTime, WallTime};
 
@@ -124,15 +126,28 @@ pub enum Report {
     Unpin(Version),
     /// The agent owns the name in this epoch.
     Owner(Epoch, OwnerReport),
+    /// The agent's files may not continue this newest version, which therefore gets a safety pin. Since level 6.
+    Safeguard(Version, Cause),
+    /// The agent's disk has no room for a save, so a safety pin on its node gives way. Since level 6.
+    NoRoom,
 }
 
 impl Report {
+    /// Returns the level from which a cluster records the report.
+    pub fn level(self) -> Level {
+        match self {
+            Self::Joined | Self::Left | Self::Pin(_) | Self::Unpin(_) | Self::Owner(..) => Level::APPLICATIONS,
+            Self::Safeguard(..) | Self::NoRoom => Level::SAFETY_PINS,
+        }
+    }
+
     /// Returns the right on the name that the report needs.
     pub fn right(self) -> Right {
         match self {
             Self::Pin(_) | Self::Unpin(_) | Self::Owner(_, OwnerReport::Steady(_) | OwnerReport::FellBack(_)) => {
                 Right::Save
             }
+            Self::Safeguard(..) | Self::NoRoom => Right::Save,
             Self::Joined | Self::Left | Self::Owner(..) => Right::Claim,
         }
     }

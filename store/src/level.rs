@@ -60,6 +60,8 @@ impl Level {
     pub const HISTORIES: Self = Self(5);
     /// The level from which the outages of a node add up.
     pub const OUTAGES: Self = Self(5);
+    /// The level from which the versions of an application get safety pins.
+    pub const SAFETY_PINS: Self = Self(6);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(6);
 

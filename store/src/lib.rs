@@ -2,7 +2,7 @@
 //!
 //! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`patch`], [`segment`], [`attributes`], [`lease`],
 //!   [`archive`] (global storage), [`node`], [`access`] (keys and rights), [`steering`] (rules and orders),
-//!   [`application`] (names with agents), [`commit_log`] (the fsyncs of `--sync`);
+//!   [`application`] (names with agents), [`safety`] (their safety pins), [`commit_log`] (the fsyncs of `--sync`);
 //! - [`level`]: the commands, rules and formats that a cluster may use during an upgrade;
 //! - [`meta`]: the replicated state machine. Only its commands change the state;
 //! - [`plan`]: every decision (where to place copies, whether enough are durable, which holder to try first) as a
@@ -36,6 +36,7 @@ pub mod patch;
 pub mod plan;
 pub mod proc;
 pub mod record;
+pub mod safety;
 pub mod segment;
 pub mod steering;
 pub mod time;

@@ -37,8 +37,8 @@ pub mod subset;
 
 pub use backup::{Backup, BackupError, RestoreStep};
 pub use command::{
-    AccessCommand, Command, Commit, Entry, Finding, Fold, Kept, LogCommand, NewKey, Request, RollBack, Scope, Source,
-    Stamp, SteerCommand,
+    AccessCommand, Command, Commit, Entry, Finding, Fold, Kept, LogCommand, NewKey, Request, RollBack, SafetyCommand,
+    Scope, Source, Stamp, SteerCommand,
 };
 pub use event::{Change, Event, Watched};
 pub use history::History;

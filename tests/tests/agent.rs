@@ -14,6 +14,7 @@ mod own_node;
 mod partial_states;
 mod patches;
 mod pauses;
+mod safety_pins;
 mod state_origin;
 mod state_paths;
 mod stops;

@@ -40,7 +40,7 @@ const CLIENT_PARTS: [&str; 13] = [
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
 /// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
-const BASIC_MODULES: [&str; 17] = [
+const BASIC_MODULES: [&str; 18] = [
     "access",
     "attributes",
     "commit_log",
@@ -51,6 +51,7 @@ const BASIC_MODULES: [&str; 17] = [
     "time",
     "digest",
     "patch",
+    "safety",
     "segment",
     "steering",
     "application",

@@ -28,6 +28,7 @@ use std::time::Duration;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::Moment;
 use cairn_client_requests::connection::Client;
+use cairn_store::application::Report;
 use cairn_store::id::RequestId;
 use cairn_store::segment::{Epoch, Version};
 use futures::future::LocalBoxFuture;
@@ -156,6 +157,9 @@ impl<'a, H: Host> Driver<'a, H> {
             self.listen_for_replacement();
             event = self.next(orders).await;
             self.is_asked_to_end |= matches!(event, Event::Order(Order::End(_)));
+            if versions::lacks_room(&event) {
+                self.reports.add(Report::NoRoom);
+            }
             let was_owner = self.epoch().is_some();
             actions = self.machine.handle(host.clock().now().since_boot(), event.clone());
             if self.epoch().is_none() {
@@ -282,6 +286,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.heartbeat.begin(agent.run_hook_or_warn(Hook::Heartbeat(version)));
             }
             Action::Pin(version) => self.saving.begin(versions::pin(agent, version)),
+            Action::Safeguard(version, cause) => self.saving.begin(versions::safeguard(agent, version, cause)),
             Action::Unpin(version) => self.saving.begin(versions::unpin(agent, version)),
 
             Action::Start(version) => self.start(epoch, version).await?,

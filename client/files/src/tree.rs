@@ -12,7 +12,7 @@
 //! - `extent`: the data extents of a sparse file. `size`: measures a tree.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree. `sync`: makes it durable.
 //! - `fingerprint`: detects whether a loaded directory was modified.
-//! - [`image`]: the other form of a directory, in which no file moves.
+//! - [`image`]: the other form of a directory, in which no file moves. `inventory`: the entries in either form.
 //! - `time`: nanosecond timestamps in pax format.
 //!
 //! The stream is GNU tar, which standard tools can read. Names are raw bytes, and long names use `L` and `K` entries.
@@ -35,6 +35,7 @@ pub mod extent;
 mod fingerprint;
 mod header;
 pub mod image;
+mod inventory;
 mod mounts;
 mod owner;
 pub mod pack;
@@ -56,6 +57,7 @@ pub use extended::Extended;
 pub use fingerprint::Fingerprint;
 pub use fingerprint::is_as_loaded;
 pub use header::modified;
+pub use inventory::{Inventory, Totals};
 pub use mounts::check_unmounted;
 pub use owner::Owner;
 pub use pack::pack;

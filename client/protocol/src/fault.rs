@@ -5,6 +5,9 @@ use std::{fmt, io};
 
 use crate::api::{Code, Error, Outcome};
 
+/// The hint for a full disk.
+const FREE_DISK_SPACE: &str = "free some disk space, then try again";
+
 /// The reason why a save or a load failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
@@ -32,7 +35,7 @@ impl FileFault {
     /// Creates the error for a failed operation on `path`. `doing` is a verb such as "read" or "write to".
     pub fn new(doing: &str, path: &Path, error: &io::Error) -> Self {
         let hint = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some("free some disk space, then try again"),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some(FREE_DISK_SPACE),
             io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Some("check the path"),
             io::ErrorKind::PermissionDenied => {
                 Some("check that this user has access to the path and to its directory")
@@ -53,6 +56,11 @@ impl FileFault {
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Returns whether the cause is a full disk.
+    pub fn is_disk_full(&self) -> bool {
+        self.hint.as_deref() == Some(FREE_DISK_SPACE)
     }
 
     /// Returns the message and the hint as one line.

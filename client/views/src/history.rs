@@ -1,10 +1,12 @@
 //! The histories in global storage.
 
+use cairn_client_protocol::api::steer::ShownSafetyPin;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
 use serde::Serialize;
 
+use crate::safety::SafetyPin;
 use crate::text::{View, lines_of, table};
 use crate::time;
 
@@ -18,17 +20,34 @@ pub struct StoredHistory<'a> {
 struct StoredVersion {
     version: Version,
     created: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    safety_pin: Option<SafetyPin>,
 }
 
 impl<'a> StoredHistory<'a> {
     pub fn new(name: &'a Name, versions: impl Iterator<Item = (Version, WallTime)>) -> Self {
-        Self { name, versions: versions.map(|(version, at)| StoredVersion { version, created: time(at) }).collect() }
+        Self {
+            name,
+            versions: versions
+                .map(|(version, at)| StoredVersion { version, created: time(at), safety_pin: None })
+                .collect(),
+        }
+    }
+
+    /// Adds the safety pin of a version.
+    pub fn pin(&mut self, version: Version, pin: &ShownSafetyPin) {
+        if let Some(stored) = self.versions.iter_mut().find(|stored| stored.version == version) {
+            stored.safety_pin = Some(SafetyPin::new(pin));
+        }
     }
 }
 
 impl View for StoredHistory<'_> {
     fn table(&self) -> String {
-        let row = |it: &StoredVersion| [it.version.to_string(), it.created.clone().unwrap_or_default()];
+        let row = |it: &StoredVersion| {
+            let pin = it.safety_pin.as_ref().map(|pin| format!("  {}", pin.text())).unwrap_or_default();
+            [it.version.to_string(), it.created.clone().unwrap_or_default() + &pin]
+        };
         table(["VERSION", "CREATED"], self.versions.iter().map(row))
     }
 

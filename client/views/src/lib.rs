@@ -18,6 +18,7 @@ mod listing;
 mod member;
 mod printable;
 mod recovery;
+mod safety;
 mod segment;
 mod steer;
 mod text;

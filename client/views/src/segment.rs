@@ -13,6 +13,7 @@ use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 use serde::Serialize;
 
+use super::safety::SafetyPin;
 use super::steer::Rules;
 use super::text::{View, facts, lines_of, table, wrapped};
 use super::{bytes, counted, millis, or_dash, span, time, yes_or};
@@ -126,6 +127,8 @@ struct VersionView<'a> {
     created: Option<String>,
     pinned: bool,
     pinned_by_agent: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    safety_pin: Option<SafetyPin>,
     /// The older version from which an agent has continued instead.
     abandoned_for: Option<Version>,
     labels: Labels,
@@ -192,6 +195,7 @@ impl<'a> Detail<'a> {
             created: time(v.created),
             pinned: v.pinned,
             pinned_by_agent: false,
+            safety_pin: None,
             abandoned_for: None,
             labels: Labels::new(),
             holders: holders(v),
@@ -231,6 +235,10 @@ impl<'a> Detail<'a> {
         let step = steered.fell_back.filter(|step| step.has_worked(self.head.unwrap_or_default()));
         for version in &mut self.versions {
             version.pinned_by_agent = steered.agent_pins.contains(&version.version);
+            version.safety_pin = steered.safety_pins.get(&version.version).map(SafetyPin::new);
+            if version.safety_pin.is_some() && !version.pinned {
+                (version.pinned, version.pinned_by_agent) = (true, true);
+            }
             version.abandoned_for = step.filter(|step| step.from == version.version).map(|step| step.to);
             version.labels = steered.labels.get(&version.version).cloned().unwrap_or_default();
         }
@@ -252,6 +260,7 @@ impl<'a> Detail<'a> {
         let rows = render(&|version| {
             let labels = (!version.labels.is_empty()).then(|| format!("labels {}", labels_text(&version.labels)));
             let pin = version.pinned_by_agent.then(|| "pinned by an agent".to_owned());
+            let pin = version.safety_pin.as_ref().map(SafetyPin::text).or(pin);
             let step = version.abandoned_for.map(|older| format!("abandoned for version {older}"));
             let lines = [version.copies_text()].into_iter().chain(labels).chain(pin).chain(step);
             lines.map(|line| wrapped(&line, LINE_WIDTH.saturating_sub(used))).collect::<Vec<_>>().join("\n")

@@ -24,6 +24,7 @@
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
 //! - `history`: one name's head and listing; `upload`, `download`: one object;
 //! - `succession`: which cluster may continue a history; `restart`: the evidence of a single machine;
+//! - `safety`: the pins that expire;
 //! - `writer`, `restore`, `verify`, `repair`: the operations.
 
 mod changes;
@@ -36,6 +37,7 @@ mod plan;
 mod repair;
 mod restart;
 mod restore;
+mod safety;
 mod succession;
 #[cfg(test)]
 mod tests;
@@ -50,6 +52,7 @@ pub use plan::Choice;
 pub use repair::{Repaired, repair_head};
 pub use restart::{Restart, Restarts};
 pub use restore::Restore;
+pub use safety::SafetyNote;
 pub use succession::{Admission, Tip};
 pub use verify::{Verified, verify};
 pub use writer::Writer;

@@ -3,9 +3,10 @@
 //! Appends, confirmations and upkeep run concurrently, so a long upload delays neither of the others. Each operation may be
 //! cancelled, or repeated after an error.
 //!
-//! - `tenure`: replaces the head; `chain`: the newest path, in memory.
+//! - `tenure`: replaces the head; `chain`: the newest path, in memory; `safety`: changes the safety pins.
 
 mod chain;
+mod safety;
 mod tenure;
 
 use std::collections::BTreeSet;
@@ -27,6 +28,7 @@ use crate::format::secrets::Secret;
 use crate::format::step::{Step, end_of};
 use crate::history::{Found, History};
 use crate::plan::{self, Shortcut};
+use crate::safety::SafetyNote;
 use crate::upload::upload;
 use chain::Chain;
 use tenure::Tenure;
@@ -41,6 +43,8 @@ pub struct Writer {
     highest: AsyncMutex<(Version, Option<Digest>)>,
     /// Held by a compaction or a sweep. A sweep could delete a new span in favour of its failed first attempt.
     upkeep: AsyncMutex<()>,
+    /// The notes in the store, once they are known.
+    safety_notes: AsyncMutex<Option<Vec<SafetyNote>>>,
 }
 
 impl Writer {
@@ -65,6 +69,7 @@ impl Writer {
             highest: chain.newest().into(),
             chain: chain.into(),
             upkeep: AsyncMutex::default(),
+            safety_notes: AsyncMutex::default(),
         })
     }
 
@@ -184,6 +189,7 @@ impl Writer {
     pub async fn purge(self) -> Result<(), Error> {
         *self.chain() = Chain::new(Vec::new());
         self.write_head(|head| (head.ends, head.pins, head.kept) = Default::default()).await?;
+        self.history.delete_safety_notes().await?;
         self.sweep().await.map(drop)
     }
 

@@ -139,6 +139,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::MoveCursor { .. }
+        | Command::Safety(_)
         | Command::LoseObject { .. }
         | Command::Renew { .. }
         | Command::Revive { .. }

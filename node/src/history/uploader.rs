@@ -2,6 +2,8 @@
 //!
 //! The uploader takes the head when it first needs it. After any sign of another writer, it reads the tip and decides again.
 
+mod safety;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +12,7 @@ use std::time::Duration;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node_history::format::flaw::Flaw;
 use cairn_node_history::format::head::{Hold, Terms};
-use cairn_node_history::{Admission, Error as Failed, Tip, Writer};
+use cairn_node_history::{Admission, Error as Failed, SafetyNote, Tip, Writer};
 use cairn_store::archive::history::{Cursor, CursorState};
 use cairn_store::id::SegmentId;
 use cairn_store::meta::{Command, State};
@@ -48,6 +50,8 @@ struct Status {
     /// The progress of the current or last upload.
     meter: Arc<Meter>,
     failures: BTreeMap<Duty, String>,
+    /// The pin of the version that an imported rollback replaces.
+    rolled_back: Option<SafetyNote>,
 }
 
 /// An operation whose failure is reported until it succeeds.
@@ -170,6 +174,7 @@ impl Uploader {
 
     pub(super) async fn sweep(&self) {
         if let Some(writer) = self.current_writer() {
+            self.expire_safety_pins(&writer).await;
             let swept = writer.sweep().await.map(drop);
             // Only this writer knows of a missing object, so it must stay and write a base. Under a stale head, it must
             // acknowledge nothing more.
@@ -198,18 +203,23 @@ impl Uploader {
     }
 
     async fn append_newest(&self) -> Result<(), Error> {
-        let node = &self.node;
         let writer = self.writer().await?;
-        let state = node.cluster.now().state;
+        let state = self.node.cluster.now().state;
         let segment = self.segment_in(&state)?;
         if segment.head == Version::NONE {
             return Ok(());
         }
-        let source = Source::open(node, &state, segment, segment.head).await?;
+        self.append_pinned(&writer, &state, segment).await?;
+        self.append(&writer, &state, segment, segment.head).await
+    }
+
+    async fn append(&self, writer: &Writer, state: &State, segment: &Segment, version: Version) -> Result<(), Error> {
+        let node = &self.node;
+        let source = Source::open(node, state, segment, version).await?;
         // Retention removes a version whose upload outlasts a few saves.
         let known = self.status().parent.clone().filter(|parent| parent.manifest.version == writer.newest());
         let parent = match known {
-            None => Source::open(node, &state, segment, writer.newest()).await.ok(),
+            None => Source::open(node, state, segment, writer.newest()).await.ok(),
             known => known,
         };
         let child = source.clone();
@@ -230,7 +240,7 @@ impl Uploader {
         }
         self.status().parent = Some(source);
         self.extended.notify_one();
-        self.advance(&writer, CursorState::Writing).await
+        self.advance(writer, CursorState::Writing).await
     }
 
     /// Returns the writer, and takes the head first if that is necessary and allowed.

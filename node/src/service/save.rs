@@ -12,7 +12,7 @@
 //! - `fold`: makes a version of the records in a commit log;
 //! - `global`: waits for global storage;
 //! - `inherit`: takes over a first save from a node that has stopped;
-//! - `space`: applies a lower `--keep` on full nodes;
+//! - `space`: applies a lower `--keep` on full nodes; `safety`: sets and ends safety pins;
 //! - `settled`: finds the result of an earlier try, and makes a refusal final.
 
 mod checks;
@@ -28,6 +28,7 @@ mod pace;
 mod patch;
 mod patcher;
 mod push;
+mod safety;
 mod settled;
 mod space;
 mod synced;
@@ -201,7 +202,7 @@ impl Save {
         }
         match self.attempt(&state, deadline, permit).await {
             Err(error) if !error.retryable && error.outcome == api::Outcome::None => {
-                if Box::pin(self.lower_keep(&state, &error)).await {
+                if Box::pin(self.make_room(&state, &error)).await {
                     return Err(Error { code: Code::Unavailable, retryable: true, ..error });
                 }
                 self.rule_out(error).await

@@ -59,7 +59,7 @@ pub enum History {
 
 impl History {
     /// Returns the patch from the version with this digest. This call blocks.
-    fn since(&self, digest: Digest) -> Option<Patch> {
+    pub(crate) fn since(&self, digest: Digest) -> Option<Patch> {
         match self {
             Self::Unknown => None,
             Self::Parent(parent, patch) => (*parent == digest).then(|| Patch::clone(patch)),

@@ -105,6 +105,7 @@ fn is_housekeeping(command: &Command) -> bool {
         | Command::Measured { .. }
         | Command::Uploading { .. }
         | Command::MoveCursor { .. }
+        | Command::Safety(_)
         | Command::Deposited { .. }
         | Command::LoseObject { .. } => true,
         _ => false,

@@ -13,6 +13,7 @@ mod pin;
 pub(crate) mod request;
 mod restore;
 mod rollback;
+mod safety;
 mod steer;
 mod upload;
 mod version;
@@ -150,6 +151,7 @@ impl State {
                 Err(Rejection::OutOfBounds("the number of a command's wrappers".into()))
             }
             Command::Log(command) => self.change_log(command, now),
+            Command::Safety(command) => self.change_safety_pin(*command, now),
             Command::Access(command) => self.change_access(command),
             Command::Steer(command) => self.steer(command, now),
             Command::Report { segment, node, report, .. } => self.report(*segment, *node, *report, now),

@@ -155,6 +155,7 @@ impl Backup {
             logs,
             cursors,
             outages,
+            safety_pins: Default::default(),
             ..self.state.clone()
         }
     }

@@ -7,6 +7,7 @@ mod access;
 mod arguments;
 mod commit_log;
 mod level;
+mod safety;
 mod steer;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::access::{AccessCommand, NewKey};
 pub use self::arguments::{Commit, Finding, Scope, Source};
 pub use self::commit_log::{Fold, LogCommand};
+pub use self::safety::SafetyCommand;
 pub use self::steer::{Kept, RollBack, SteerCommand};
 use crate::access::{NodeKeys, Who};
 use crate::application::Report;
@@ -465,4 +467,6 @@ pub enum Command {
         /// Its replacement.
         to: Cursor,
     },
+    /// Sets or ends a safety pin. Since level 6.
+    Safety(SafetyCommand),
 }

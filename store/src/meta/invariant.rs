@@ -10,6 +10,7 @@ use crate::lease::{LEASE_MAX, LEASE_MIN};
 use crate::meta::state::State;
 use crate::name::Name;
 use crate::node::{Member, Role};
+use crate::safety::SAFETY_PINS_MAX;
 use crate::segment::{Epoch, PINS_MAX, Segment, Version, VersionRecord};
 
 /// Returns a description of each invariant that the state violates.
@@ -45,9 +46,11 @@ pub fn violations(state: &State) -> Vec<String> {
     if state.access.is_closed && state.can_close().is_err() {
         wrong.push("the cluster is closed, but it or one of its members has no key".into());
     }
-    for (id, version) in state.attributes.keys().chain(state.labels.keys()) {
+    for (id, version) in state.attributes.keys().chain(state.labels.keys()).chain(state.safety_pins.keys()) {
         if state.segments.get(id).is_none_or(|segment| !segment.versions.contains_key(version)) {
-            wrong.push(format!("version {version} of segment {id} has attributes or labels but does not exist"));
+            wrong.push(format!(
+                "version {version} of segment {id} has attributes, labels or a safety pin but does not exist"
+            ));
         }
     }
     if let Some(id) = state.steering.keys().find(|id| !state.segments.contains_key(*id)) {
@@ -87,6 +90,7 @@ fn check_segment(state: &State, segment: &Segment, wrong: &mut Vec<String>) {
     must(segment.owner.is_none_or(executor), "its owner is not an executor of the cluster");
     let pins = segment.versions.values().filter(|record| record.pinned).count();
     must(pins <= PINS_MAX, "it has more pins than the limit");
+    must(state.safety_pins_of(segment).count() <= SAFETY_PINS_MAX, "it has more safety pins than the limit");
     for record in segment.versions.values() {
         let nodes: BTreeSet<_> = record.copies.iter().map(|c| c.node).collect();
         must(nodes.len() == record.copies.len(), "a version has two copies on one node");

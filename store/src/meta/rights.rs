@@ -191,6 +191,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         | Command::Measured { .. }
         | Command::Uploading { .. }
         | Command::MoveCursor { .. }
+        | Command::Safety(_)
         | Command::Deposited { .. }
         | Command::LoseObject { .. }
         | Command::Raise { .. }

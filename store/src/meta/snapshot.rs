@@ -22,6 +22,7 @@ use crate::meta::state::{Access, Answer, Origin, State};
 use crate::name::Name;
 use crate::node::Member;
 use crate::record::{self, RecordError};
+use crate::safety::SafetyPin;
 use crate::segment::{Epoch, Segment, Version};
 use crate::steering::{Labels, Steering};
 use crate::time::LogTime;
@@ -101,6 +102,8 @@ enum Item {
     Cursor(SegmentId, Cursor),
     /// Since level 5.
     Outages(NodeId, Outages),
+    /// Since level 6.
+    SafetyPin(SegmentId, Version, SafetyPin),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -143,6 +146,8 @@ impl State {
             .map(usize::from);
         let keys = node_keys.len() + grants.len() + usize::from(is_key_exposed);
         let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + beside + answers.len();
+        let safety_pins = self.safety_pins.clone();
+        let items = items + safety_pins.len();
         let end = Item::End { items: items as u64 };
         std::iter::once(head)
             .chain(level.map(Item::Level))
@@ -169,6 +174,7 @@ impl State {
             .chain(logs.into_iter().map(|(id, log)| Item::Log(id, log)))
             .chain(cursors.into_iter().map(|(id, cursor)| Item::Cursor(id, cursor)))
             .chain(outages.into_iter().map(|(id, outages)| Item::Outages(id, outages)))
+            .chain(safety_pins.into_iter().map(|((id, version), pin)| Item::SafetyPin(id, version, pin)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -256,6 +262,7 @@ impl Loader {
             Item::Upload(id, upload) => drop(self.state.uploads.insert(id, upload)),
             Item::Application(id, application) => drop(self.state.applications.insert(id, application)),
             Item::Log(id, log) => drop(self.state.logs.insert(id, log)),
+            Item::SafetyPin(id, version, pin) => drop(self.state.safety_pins.insert((id, version), pin)),
             Item::Inherited(mib) => self.state.inherited_mib = mib,
             Item::Origin(origin) => self.state.origin = Some(Arc::new(origin)),
             Item::Floor(floor) => self.state.floor = floor,
@@ -297,6 +304,7 @@ impl Loader {
             Item::Outages(id, _) => self.state.outages.contains_key(id),
             Item::Cursor(id, _) => self.state.cursors.contains_key(id),
             Item::Log(id, _) => self.state.logs.contains_key(id),
+            Item::SafetyPin(id, version, _) => self.state.safety_pins.contains_key(&(*id, *version)),
             Item::Inherited(_) => self.state.inherited_mib > 0,
             Item::Origin(_) => origin.is_some(),
             Item::Floor(_) => self.state.floor != Epoch::default(),

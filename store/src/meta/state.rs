@@ -20,6 +20,7 @@ use crate::meta::command::{Reply, Source};
 use crate::meta::outages::Outages;
 use crate::name::Name;
 use crate::node::Member;
+use crate::safety::SafetyPin;
 use crate::segment::{Epoch, KEEP_MAX, PINS_MAX, Segment, Version};
 use crate::steering::{Labels, Steering};
 use crate::time::LogTime;
@@ -98,6 +99,8 @@ pub struct State {
     pub steering: OrdMap<SegmentId, Arc<Steering>>,
     /// The record of each segment that has had an agent.
     pub applications: OrdMap<SegmentId, Arc<Application>>,
+    /// The safety pins of versions, including pending ones.
+    pub safety_pins: OrdMap<(SegmentId, Version), SafetyPin>,
     /// The commit log that each head belongs to, if any.
     pub logs: OrdMap<SegmentId, Arc<CommitLog>>,
     /// The reported access of each member that has global storage configured.
@@ -222,14 +225,16 @@ impl State {
         }
     }
 
-    /// Drops the attributes and labels of a segment's versions, except of those that `is_kept` accepts.
+    /// Drops the attributes, labels and safety pins of a segment's versions, except of those that `is_kept` accepts.
     fn forget_details(&mut self, id: SegmentId, is_kept: impl Fn(Version) -> bool) {
         let all = (id, Version::NONE)..=(id, Version(u64::MAX));
         let known = self.attributes.range(all.clone()).map(|(key, _)| *key);
+        let known = known.chain(self.safety_pins.range(all.clone()).map(|(key, _)| *key));
         let known = known.chain(self.labels.range(all).map(|(key, _)| *key));
         for key in known.filter(|(_, version)| !is_kept(*version)).collect::<Vec<_>>() {
             self.attributes.remove(&key);
             self.labels.remove(&key);
+            self.safety_pins.remove(&key);
         }
     }
 

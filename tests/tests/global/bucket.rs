@@ -4,6 +4,7 @@ mod clusters;
 mod commands;
 mod machines;
 mod releases;
+mod safety_pins;
 mod server;
 
 use std::fs;

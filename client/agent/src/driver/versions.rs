@@ -4,12 +4,13 @@ use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::load::LoadOptions;
 use cairn_store::application::{OwnerReport, Report};
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
 
 use super::agent::Agent;
 use super::name::output;
 use crate::host::Host;
-use crate::machine::{Event, History, Kept, Origin, Print, Topic};
+use crate::machine::{Event, History, Kept, Origin, Print, Topic, Unsaved};
 
 /// Fetches the name's versions and failures.
 pub(super) async fn review<H: Host>(agent: &Agent<'_, H>) -> Event {
@@ -32,7 +33,7 @@ pub(super) async fn go_back<H: Host>(agent: &Agent<'_, H>, epoch: Epoch, older: 
     if let Some(version) = older
         && let Err(error) = agent.report(&agent.client, Report::Owner(epoch, OwnerReport::FellBack(version))).await
     {
-        let text = format!("the command keeps its state, because the newest version cannot be pinned: {error}");
+        let text = format!("the command keeps its state, because the cluster has refused the step back: {error}");
         agent.say(Topic::Waiting, Some(epoch), None, text);
         return Event::WentBack(None);
     }
@@ -100,4 +101,22 @@ pub(super) async fn unpin<H: Host>(agent: &Agent<'_, H>, version: Version) -> Ev
         Err(error) if error.code == Code::NotFound => Event::Unpinned(version),
         Err(error) => Event::NotPinned(error.into()),
     }
+}
+
+/// Gives the newest version a safety pin.
+pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, cause: Cause) -> Event {
+    match agent.report(&agent.committer(), Report::Safeguard(version, cause)).await {
+        Ok(is_set) => Event::Safeguarded(is_set),
+        // A node of 0.3.0 or 0.4.0 cannot parse this report. Another process may also have saved a version.
+        Err(error) if matches!(error.code, Code::Invalid | Code::Conflict | Code::NotFound | Code::Denied) => {
+            Event::Safeguarded(false)
+        }
+        Err(error) => Event::NotPinned(Error { retryable: true, ..error }.into()),
+    }
+}
+
+/// Returns whether a save has failed on a full disk, before it reached the node.
+pub(super) fn lacks_room(event: &Event) -> bool {
+    let (Event::NotSaved(unsaved) | Event::Synced(Err(unsaved))) = event else { return false };
+    matches!(unsaved, Unsaved::Failed(Fault::File(fault)) | Unsaved::NotCopied(Fault::File(fault)) if fault.is_disk_full())
 }

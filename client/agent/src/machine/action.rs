@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::fault::Fault;
 use cairn_store::application::Report;
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Ack, Epoch, Version};
 use serde::Serialize;
 
@@ -66,6 +67,8 @@ pub enum Action {
     AfterSave(Option<Version>),
     /// Pin a version. Reply: `Pinned` or `NotPinned`.
     Pin(Version),
+    /// Give the newest version a safety pin. Reply: `Safeguarded`, or `NotPinned` with a transient fault.
+    Safeguard(Version, Cause),
     /// Remove a pin that this agent set. Reply: `Unpinned` or `NotPinned`.
     Unpin(Version),
     /// Save the inspected state, and sync it at the path so that a power cut cannot leave it older than the newest

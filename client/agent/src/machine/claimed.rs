@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::Fault;
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
@@ -38,6 +39,8 @@ enum ClaimedStep {
     SavingFirst,
     /// The newest version is being written to the path.
     Receiving,
+    /// The newest version is being pinned, because the state at the path may not continue it.
+    Safeguarding,
     /// A step failed and is retried at this time.
     Pausing(Duration),
     /// The state is in place. If the claim used up too much of the lease, the agent waits for a renewal.
@@ -140,14 +143,14 @@ impl Claimed {
                 return self.settle(context);
             }
             (ClaimedStep::Receiving, Event::Failed(fault)) => return self.failed(context, fault),
+            (ClaimedStep::Safeguarding, event) => match self.own.saves.safeguarded(context, event) {
+                Some(Ok(())) => return self.settle(context),
+                Some(Err(fault)) => return self.failed(context, fault),
+                None => {}
+            },
             (ClaimedStep::SavingFirst, event) => match self.own.saves.handle(context, event) {
                 SaveProgress::Pending => {}
-                SaveProgress::Done => return self.saved_first(context),
-                SaveProgress::Held(_) => return self.end_first_save(context),
-                // The commits of fsyncs would not wait for the pin.
-                SaveProgress::Failed(fault) if self.here == Here::EDITED && self.own.saves.good.lacks_pin() => {
-                    return self.failed(context, fault);
-                }
+                SaveProgress::Done | SaveProgress::Held(_) => return self.end_first_save(context),
                 // Later saves may succeed.
                 SaveProgress::Failed(_) if self.own.saves.version.is_some() => return self.end_first_save(context),
                 SaveProgress::Failed(fault) => return self.failed(context, fault),
@@ -156,14 +159,6 @@ impl Claimed {
             _ => {}
         }
         Next::Stay(self)
-    }
-
-    fn saved_first(mut self, context: &mut Context<'_>) -> Next<Self> {
-        if let (Here::EDITED, Some(version)) = (self.here, self.own.saves.version) {
-            self.own.saves.good.set_edit_saved(version);
-            self.own.saves.good.record(context);
-        }
-        self.end_first_save(context)
     }
 
     fn end_first_save(mut self, context: &mut Context<'_>) -> Next<Self> {
@@ -213,6 +208,11 @@ impl Claimed {
 
     /// Starts the command once enough of the lease remains.
     fn settle(mut self, context: &mut Context<'_>) -> Next<Self> {
+        if self.own.saves.request_safeguard(context) {
+            self.step = ClaimedStep::Safeguarding;
+            return Next::Stay(self);
+        }
+        self.own.saves.end_safeguard(context);
         self.step = ClaimedStep::Settling;
         match self.own.lease {
             Some(Lease { renew_at, .. }) if context.now < renew_at => Next::Enter(Transition::Running(self.own)),
@@ -237,11 +237,9 @@ fn adopt(context: &Context<'_>, saves: &mut Saves, here: Here) {
         // Under a cluster manager, no run would ever end this pin.
         saves.good.inherit(saves.version.filter(|_| !context.settings.managed));
         if let Some(head) = saves.version.filter(|_| is_edited) {
-            saves.good.expect_edit(head);
-            // A doubtful state is not saved before the command starts.
-            if doubtful.is_some() {
-                saves.good.set_edit_saved(head.next());
-            }
+            // Only a saved stop proves a change.
+            let has_stopped = context.memory.mark.as_ref().is_some_and(|mark| mark.left.is_some());
+            saves.good.expect_change(head, if has_stopped { Cause::Changed } else { Cause::UnknownDescent });
         }
     }
 }

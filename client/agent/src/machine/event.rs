@@ -107,6 +107,8 @@ pub enum Event {
     Synced(Result<Version, Unsaved>),
     /// Reply to `Pin`: the version is pinned, by this agent (`true`) or earlier by another user.
     Pinned(Version, bool),
+    /// Reply to `Safeguard`: whether the pin is set. Otherwise the cluster has no safety pins, or has refused this one.
+    Safeguarded(bool),
     /// Reply to `Unpin`.
     Unpinned(Version),
     /// Reply to `Pin` or `Unpin`: the action failed.

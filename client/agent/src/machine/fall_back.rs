@@ -79,12 +79,15 @@ impl History {
         (kept.origin.cut_after().is_none() && Some(kept.version) > floor).then_some(kept.version)
     }
 
-    /// Returns the newest accepted version that lacks no write which an agent with `--sync` has acknowledged.
+    /// Returns the newest accepted version that lacks no write which an agent with `--sync` has acknowledged. A safety
+    /// pin never makes a version eligible.
     fn newest(&self, accepts: impl Fn(&Kept) -> bool) -> Option<&Kept> {
         let synced = self.versions.iter().filter(|kept| kept.origin == Origin::Synced).map(|kept| kept.version).max();
         self.versions
             .iter()
-            .filter(|kept| Some(kept.version) >= synced && accepts(kept))
+            .filter(|kept| {
+                Some(kept.version) >= synced && !self.situation.barred.contains(&kept.version) && accepts(kept)
+            })
             .max_by_key(|kept| kept.version)
     }
 }
@@ -129,6 +132,13 @@ mod tests {
     fn synced_version_is_never_abandoned() {
         assert_eq!(choose(&[(4, PLAIN), (5, Origin::Synced)], &failing(60)), None);
         assert_eq!(choose(&[(4, Origin::Synced), (5, CUT)], &failing(60)), Some(4));
+    }
+
+    #[test]
+    fn barred_version_is_never_chosen() {
+        let barred = Situation { barred: [Version(4)].into(), ..failing(60) };
+        assert_eq!(choose(&[(3, PLAIN), (4, PLAIN), (5, PLAIN)], &barred), Some(3));
+        assert_eq!(choose(&[(4, PLAIN), (5, Origin::HalfCopy)], &barred), None);
     }
 
     #[test]

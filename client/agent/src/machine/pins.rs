@@ -8,14 +8,16 @@
 //! - *before the crash*: the last version that the command is known to have worked with. The states of a crash loop
 //!   would otherwise displace it.
 //! - *skipped*: the agent rolled back past it, because the command kept failing.
-//! - *before an edit*: the newest version when the state was changed during a stop. A command that runs well does not
-//!   show that the change was intended, so only later edits and later owners remove this pin.
+//! - *before an edit*: the newest version when the state was changed during a stop, in a cluster without safety pins.
+//!   A command that runs well does not show that the change was intended, so only later edits and later owners remove
+//!   this pin.
 //! - *inherited*: pinned for an earlier ownership or run, and kept until a command has run successfully since. Newer
 //!   versions may be partially written.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cairn_store::safety::Cause;
 use cairn_store::segment::Version;
 
 use super::action::Action;
@@ -45,6 +47,10 @@ pub(super) struct Good {
     skipped: Option<Version>,
     inherited: BTreeSet<Version>,
     before_edits: BTreeSet<Version>,
+    /// The safety pin that must precede the next version.
+    due: Option<(Version, Cause)>,
+    /// The version whose ordinary pin replaces that safety pin, until the command starts.
+    substitute: Option<Version>,
     /// Whether a version that may be partially written is being saved, or was saved after `whole`.
     unfinished: bool,
     /// Pinned by this agent.
@@ -93,19 +99,44 @@ impl Good {
         self.inherited.extend(head);
     }
 
-    /// Keeps `head`, because a state that was changed during a stop is about to follow it.
-    pub(super) fn expect_edit(&mut self, head: Version) {
-        self.before_edits.insert(head);
+    /// Keeps `head`, because files that may not continue it are about to follow it. The pin precedes both the next save
+    /// and the start of the command. It has no effect if those files turn out to have the bytes of `head`.
+    pub(super) fn expect_change(&mut self, head: Version, cause: Cause) {
+        self.due = self.due.max(Some((head, cause)));
     }
 
-    /// Records that this state is saved as `version`. That is still `head` if only the files' times have changed.
-    pub(super) fn set_edit_saved(&mut self, version: Version) {
-        self.before_edits = self.before_edits.range(..version).rev().take(EDITS_MAX).copied().collect();
+    /// Returns the action that sets that pin, unless it is set.
+    pub(super) fn safeguard(&self) -> Option<Action> {
+        let substitute = || self.substitute.filter(|version| self.is_missing(*version)).map(Action::Pin);
+        self.due.map(|(head, cause)| Action::Safeguard(head, cause)).or_else(substitute)
     }
 
-    /// Returns whether a version that should be pinned is not.
-    pub(super) fn lacks_pin(&self) -> bool {
-        matches!(self.next(), Some(Action::Pin(_)))
+    /// Records the reply to the request for a safety pin.
+    pub(super) fn safeguarded(&mut self, is_set: bool) {
+        if let Some((head, _)) = self.due.take().filter(|_| !is_set) {
+            self.substitute = Some(head);
+            self.before_edits.insert(head);
+        }
+    }
+
+    /// Records that the cluster refuses the substitute too.
+    pub(super) fn give_up_safeguard(&mut self) {
+        if let Some(version) = self.substitute {
+            self.leave(version);
+        }
+    }
+
+    /// Records that the command starts, from exactly the version `at_path` if there is one. Returns whether a substitute
+    /// was needed.
+    pub(super) fn end_change(&mut self, at_path: Option<Version>) -> bool {
+        let Some(head) = self.substitute.take() else { return false };
+        let next = at_path.unwrap_or(head.next());
+        self.before_edits = self.before_edits.range(..next).rev().take(EDITS_MAX).copied().collect();
+        true
+    }
+
+    fn is_missing(&self, version: Version) -> bool {
+        !self.own.contains(&version) && !self.others.contains(&version)
     }
 
     /// Returns the pins that are or may be this agent's.
@@ -218,9 +249,9 @@ impl Good {
     /// Returns the action that adds a missing pin or removes one that is no longer needed.
     pub(super) fn next(&self) -> Option<Action> {
         let wanted = self.wanted();
-        let missing = wanted.iter().find(|version| !self.own.contains(version) && !self.others.contains(version));
+        let missing = wanted.iter().find(|version| self.is_missing(**version));
         let needless = || self.own().into_iter().find(|version| !wanted.contains(version));
-        missing.map(|version| Action::Pin(*version)).or_else(|| needless().map(Action::Unpin))
+        self.safeguard().or(missing.map(|version| Action::Pin(*version))).or_else(|| needless().map(Action::Unpin))
     }
 
     fn wanted(&self) -> BTreeSet<Version> {

@@ -5,10 +5,12 @@
 //!                              └─ unchanged, still being written, or left by a crash ─►─┘
 //! ```
 //!
-//! `attempt` has the steps from an inspection to a version, and `ends` the states that commands leave.
+//! `attempt` has the steps from an inspection to a version, `ends` the states that commands leave, and `safeguard` the
+//! pin before a start.
 
 mod attempt;
 mod ends;
+mod safeguard;
 
 use std::time::Duration;
 
@@ -375,6 +377,10 @@ impl Saves {
             (SaveStep::Cutting(attempt), Event::Cut(cut, pause)) => self.cut(context, attempt, cut, pause),
             (step, Event::Pinned(version, own)) => {
                 self.good.pinned(version, own);
+                self.after_pin(context, step)
+            }
+            (step, Event::Safeguarded(is_set)) => {
+                self.good.safeguarded(is_set);
                 self.after_pin(context, step)
             }
             (step, Event::Unpinned(version)) => {

@@ -206,7 +206,8 @@ impl Words<'_> {
         let pins = versions(self.get("pins").unwrap_or_default());
         let mark = Mark::new("app/state".parse().unwrap(), epoch, held);
         let before_edits = versions(self.get("before-edits").unwrap_or_default());
-        Some(Mark { good: pins.first().copied(), base: self.version("base"), before_edits, pins, ..mark })
+        let left = self.has("saved").then_some(Left { segment: SEGMENT, epoch, content: 1, is_bare: false });
+        Some(Mark { good: pins.first().copied(), base: self.version("base"), before_edits, pins, left, ..mark })
     }
 
     /// Parses `print=FILE.CONTENT`.
@@ -378,6 +379,7 @@ impl Words<'_> {
             "not-saved" => Event::NotSaved(Unsaved::Failed(self.fault())),
             "save-lost" => Event::NotSaved(Unsaved::Lost(self.fault())),
             "pinned" => Event::Pinned(self.version("version").unwrap(), !self.has("before")),
+            "safeguarded" => Event::Safeguarded(!self.has("no")),
             "unpinned" => Event::Unpinned(self.version("version").unwrap()),
             "not-pinned" => Event::NotPinned(self.fault()),
             other => panic!("{other}"),

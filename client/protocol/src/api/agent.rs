@@ -1,5 +1,6 @@
 //! The requests that only agents send (R22).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_store::application::Report;
@@ -73,6 +74,9 @@ pub struct Situation {
     pub has_standby: bool,
     /// A standby's node that would accept a save. `None` while the owner is up.
     pub deputy: Option<Deputy>,
+    /// The versions to which no agent may go back, because of safety pins.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub barred: BTreeSet<Version>,
 }
 
 /// A node that can commit versions in place of an owner that is down.

@@ -327,6 +327,8 @@ pub enum WarningKind {
     SettingsDiffer,
     /// The application continues under `--allow-single-copy`, and no other node has its newest version.
     SingleCopy,
+    /// Files that were changed during a stop have replaced the newest version.
+    ChangedFiles,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -334,13 +336,14 @@ pub enum WarningKind {
 
 impl WarningKind {
     /// The kinds that this release raises, the most urgent first.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Bypass,
         Self::Unfenced,
         Self::SingleCopy,
         Self::NoVersion,
         Self::UnsavedVolume,
         Self::MovedAside,
+        Self::ChangedFiles,
         Self::FragileQuorum,
         Self::RarelySyncs,
         Self::SettingsDiffer,
@@ -351,6 +354,7 @@ impl WarningKind {
         match self {
             Self::Bypass => "bypass",
             Self::NoVersion => "no_version",
+            Self::ChangedFiles => "changed_files",
             Self::MovedAside => "moved_aside",
             Self::FragileQuorum => "fragile_quorum",
             Self::RarelySyncs => "rarely_syncs",

@@ -8,8 +8,10 @@ use cairn_store::application::FellBack;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::meta::{Kept, Source};
 use cairn_store::name::Name;
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::steering::{Labels, OrderStep, Rule, Rules, Task};
+use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 /// A request for the parts of a segment that [`SegmentDetail`](super::SegmentDetail) lacks.
@@ -41,6 +43,25 @@ pub struct Steered {
     /// An agent's last step back, for as long as the abandoned version is pinned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fell_back: Option<FellBack>,
+    /// The versions that have a safety pin. [`VersionDetail::pinned`](super::VersionDetail::pinned) does not cover them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub safety_pins: BTreeMap<Version, ShownSafetyPin>,
+}
+
+/// A safety pin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShownSafetyPin {
+    /// The [word](Cause::as_str) for its cause, which may be one of a later release.
+    pub cause: String,
+    /// The time at which it took effect.
+    pub since: WallTime,
+}
+
+impl ShownSafetyPin {
+    /// Describes a pin.
+    pub fn new(cause: Cause, since: WallTime) -> Self {
+        Self { cause: cause.as_str().into(), since }
+    }
 }
 
 /// A request to replace one of a segment's rules. The reply has all of them.

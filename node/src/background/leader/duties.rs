@@ -85,7 +85,7 @@ impl Leadership {
         Self { term, since: now, newest: (core.now().state.revision, now), disowning: Disowning::default() }
     }
 
-    /// Runs one round: advances log time, marks members up or down, and ends expired registrations and leases.
+    /// Runs one round: advances log time, marks members up or down, and ends expired registrations, safety pins and leases.
     async fn run_round(&mut self, core: &Core) {
         let (now, view) = (core.env.clock.now(), core.now());
         let revision = view.state.revision;
@@ -157,6 +157,9 @@ async fn expire(core: &Core, state: &State) {
     let due: Vec<_> = due.take(EXPIRE_MAX).collect();
     for segment in due {
         propose(core, Command::Expire { segment }).await;
+    }
+    for end in state.expired_safety_pins().take(EXPIRE_MAX).collect::<Vec<_>>() {
+        propose(core, Command::Safety(end)).await;
     }
 }
 

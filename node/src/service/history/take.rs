@@ -89,7 +89,11 @@ impl Take<'_> {
         let segment =
             state.by_name(name).filter(|it| options.roll_back_to.is_some() || tip.is_continued_by(&state, Some(it)));
         let segment = segment.ok_or_else(|| Error::unavailable(format!("{name} has changed during its import")))?;
-        self.histories.uploader(segment).take(tip, &state).await?;
+        let uploader = self.histories.uploader(segment);
+        if options.roll_back_to.is_some() {
+            uploader.expect_rollback(tip);
+        }
+        uploader.take(tip, &state).await?;
         Ok(Taking::Done(Some(Taken { stored: tip.newest(), was_foreign, imported, ..self.taken(segment) })))
     }
 

@@ -10,6 +10,7 @@ use cairn_store::meta::{Command, Commit, Outcome, Request, State};
 use cairn_store::plan::lag::runs_ahead;
 use cairn_store::segment::{Ack, KEEP_UNCHANGED, Kind, Version};
 
+use super::safety::guard_predecessor;
 use super::transfer::Replication;
 use super::{Save, Target};
 use crate::service::errors::{self, unexpected};
@@ -22,6 +23,7 @@ impl Save {
     /// Waits for the copies, proposes the commit, and returns once it is applied.
     pub(super) async fn commit(&self, target: Target, mut transfer: Replication) -> Result<Saved, Error> {
         let Self { core, request, meter, .. } = self;
+        Box::pin(guard_predecessor(transfer.inputs())).await?;
         transfer.until_enough().await?;
         let object = self.deposit(&mut transfer).await?;
         if object.is_none() {

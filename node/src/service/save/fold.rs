@@ -19,6 +19,7 @@ use cairn_store::segment::{Ack, Segment, VersionRecord};
 use super::content::Content;
 use super::inputs::CopyInputs;
 use super::patcher::{Patcher, Prepared, is_lost_parent, prepare};
+use super::safety::{give_way, guard_predecessor};
 use super::transfer::{Replication, Tolerance};
 use super::{Permit, Target};
 use crate::commit_log::KeptLog;
@@ -54,9 +55,13 @@ pub(crate) async fn fold(core: &Arc<Core>, log: &KeptLog, closes: bool) -> Resul
         return propose(core, LogCommand::Close { segment: log.segment, log: log.id, position }).await.map(drop);
     }
     let (request, meter) = (RequestId(core.env.uuid()), Arc::default());
-    Folding { core, log, state: &state, segment, head, record, position, closes, request, meter }
-        .run((None, permit))
-        .await
+    let folding = Folding { core, log, state: &state, segment, head, record, position, closes, request, meter };
+    let Err(error) = folding.run((None, permit)).await else { return Ok(()) };
+    Err(if give_way(core, &error).await {
+        Error { code: Code::Unavailable, retryable: true, ..error }
+    } else {
+        error
+    })
 }
 
 /// Returns whether the command was applied. Another keeper may have been faster.
@@ -91,6 +96,7 @@ impl Folding<'_> {
         let wish =
             Wish { owner: Some(core.me()), size: content.opened.size(), tie: core.env.rng.next(), ..Wish::default() };
         let mut transfer = Replication::begin(self.inputs(content), own, wish, permit, Ack::Local, Tolerance::Single);
+        Box::pin(guard_predecessor(transfer.inputs())).await?;
         let table = transfer.until_enough().await?;
         let silent = log.state().silent.clone();
         transfer

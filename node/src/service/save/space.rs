@@ -1,7 +1,7 @@
 //! Saves that find no space.
 //!
 //! A lower `--keep` usually takes effect with the commit. On full nodes no commit succeeds, so the save applies the
-//! number by itself, and the client retries.
+//! number by itself, and the client retries. Safety pins give way likewise, one for each attempt.
 
 use cairn_client_protocol::api::agent::NO_OWN_ROOM;
 use cairn_client_protocol::api::{Code, Error};
@@ -11,6 +11,7 @@ use cairn_store::meta::{Command, State, SteerCommand};
 use cairn_store::steering::Rule;
 
 use super::Save;
+use super::safety::give_way;
 use crate::service::step::propose_step;
 
 /// The hint of every refusal that fewer versions could prevent.
@@ -24,9 +25,16 @@ pub(super) fn no_room() -> Error {
 }
 
 impl Save {
-    /// Applies a lower `--keep` after a refusal for lack of space, and returns whether it did. `checked` is the state
-    /// in which the save has passed its checks.
-    pub(super) async fn lower_keep(&self, checked: &State, refusal: &Error) -> bool {
+    /// Frees space after a refusal for lack of it, and returns whether it did. `checked` is the state in which the save
+    /// has passed its checks.
+    pub(super) async fn make_room(&self, checked: &State, refusal: &Error) -> bool {
+        let may_give_way = refusal.hint.as_deref() == Some(FREE_SPACE) && !checked.safety_pins.is_empty();
+        self.lower_keep(checked, refusal).await
+            || may_give_way && self.may_fit(checked).await && give_way(&self.core, refusal).await
+    }
+
+    /// Applies a lower `--keep`, and returns whether it did.
+    async fn lower_keep(&self, checked: &State, refusal: &Error) -> bool {
         let Self { core, request, .. } = self;
         let Some(before) = checked.by_name(&request.name) else { return false };
         let segment = before.id;

@@ -152,6 +152,10 @@ impl Replication {
         Ok(())
     }
 
+    pub(super) fn inputs(&self) -> &CopyInputs {
+        &self.order
+    }
+
     /// Returns the acknowledgement that the save has waited for.
     pub(super) fn ack(&self) -> Ack {
         self.ack

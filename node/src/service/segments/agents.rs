@@ -34,7 +34,7 @@ impl Service {
     pub(crate) async fn record_report(&self, request: SendReport) -> Result<bool, Error> {
         let SendReport { request: id, name, node, report, wait } = request;
         let state = self.core.cluster.read(self.deadline(wait)).await?.state;
-        if state.level < Level::APPLICATIONS {
+        if state.level < report.level() {
             return Ok(false);
         }
         // The owner's node may have been renamed since its agent started.
@@ -72,6 +72,7 @@ impl Service {
             proven: application.and_then(|application| application.proven),
             has_standby: !standbys.is_empty(),
             deputy: member.map(|member| Deputy { node: member.id, endpoint: member.profile.rpc.clone() }),
+            barred: state.barred_versions(segment),
         })
     }
 

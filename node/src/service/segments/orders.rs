@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::steer::{
-    AdvanceOrder, AwaitOrder, PostOrder, Posted, SetRule, ShowSteering, Steered,
+    AdvanceOrder, AwaitOrder, PostOrder, Posted, SetRule, ShowSteering, ShownSafetyPin, Steered,
 };
 use cairn_client_protocol::api::{Code, Error, POLL};
 use cairn_client_protocol::backoff::Backoff;
@@ -52,10 +52,13 @@ impl Service {
             shown.labels.insert(*version, labels.clone());
         }
         let application = state.applications.get(&segment.id);
+        let pins =
+            state.safety_pins_of(segment).map(|(version, pin)| (version, ShownSafetyPin::new(pin.cause, pin.since)));
         Ok(Steered {
             rules: rules_of(&state, segment.id),
             agent_pins: application.map(|application| application.pins.clone()).unwrap_or_default(),
             fell_back: application.and_then(|application| application.fell_back),
+            safety_pins: pins.collect(),
             ..shown
         })
     }

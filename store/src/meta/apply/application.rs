@@ -29,6 +29,12 @@ impl State {
             Report::Pin(version) => self.pin_for_agent(id, &mut application, version)?,
             Report::Unpin(version) => self.unpin_for_agent(id, &mut application, version)?,
             Report::Owner(epoch, report) => self.owner_report(id, &mut application, (node, epoch), report, now)?,
+            Report::Safeguard(version, cause) => self.safeguard(id, version, cause, now).map(drop)?,
+            Report::NoRoom => {
+                if let Some(end) = self.next_to_give_way(|holder| holder == node) {
+                    self.change_safety_pin(end, now)?;
+                }
+            }
         }
         self.applications.insert(id, Arc::new(application));
         Ok(Outcome::Done)
@@ -60,6 +66,7 @@ impl State {
                 }
                 application.started_from = version;
                 application.fell_back.take_if(|step| Some(step.from) == version);
+                version.into_iter().for_each(|version| self.void_safety_pin(id, version));
             }
             OwnerReport::Steady(needed) => {
                 application.end_failures();
@@ -67,6 +74,7 @@ impl State {
                 for version in application.pins.range(..needed).copied().collect::<Vec<_>>() {
                     self.unpin_for_agent(id, application, version)?;
                 }
+                self.release_held_pins(id, node, needed);
             }
             OwnerReport::Failed => {
                 application.worked_until.get_or_insert(now);
@@ -74,6 +82,10 @@ impl State {
             }
             OwnerReport::Stopped => application.end_failures(),
             OwnerReport::FellBack(to) => {
+                // An agent of an older release knows nothing of safety pins.
+                if self.barred_versions(self.segment(id)?).contains(&to) {
+                    return Err(Rejection::Pinned(to));
+                }
                 // After a first step back, the newest version may have an older state than the abandoned one.
                 let is_repeated = application.failing.as_ref().is_some_and(|failing| failing.has_fallen_back);
                 let from = application.fell_back.filter(|_| is_repeated).map_or(head, |step| step.from);
@@ -149,7 +161,7 @@ impl State {
             application.earlier_pins.retain(stays);
             application.fell_back = application.fell_back.filter(|step| stays(&step.from));
         });
-        Ok(Outcome::Done)
+        self.end_safety_pins(id, only)
     }
 
     /// Changes the record of a segment that has one.

@@ -113,6 +113,7 @@ impl State {
         segment.modified = now;
         segment.revision = self.revision;
         segment.versions.insert(version, Arc::new(record));
+        self.settle_safety_pin(&segment, now);
         self.retain(&mut segment);
         self.put(segment);
         attributes.iter().for_each(|attributes| self.attach(id, version, attributes));

@@ -66,6 +66,7 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
         | Command::WhileOpen(_)
         | Command::Steer(_)
         | Command::Log(_)
+        | Command::Safety(_)
         | Command::Access(_) => None,
     }
 }

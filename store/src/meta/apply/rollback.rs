@@ -7,6 +7,7 @@ use crate::meta::apply::version::{check_labels, committed_by};
 use crate::meta::command::{Outcome, Rejection, Reply, Request, RollBack};
 use crate::meta::reply::SteerRejection;
 use crate::meta::state::{COPIES_MAX, State};
+use crate::safety::Cause;
 use crate::segment::{Segment, VersionRecord};
 use crate::steering::{Order, Stage, Task, epoch_after_rollback};
 use crate::time::WallTime;
@@ -72,6 +73,11 @@ impl State {
         let labels = self.labels_of(id, rollback.version).cloned().unwrap_or_default();
 
         let mut segment = Segment::clone(segment);
+        if self.has_safety_net(id) {
+            self.safeguard(id, segment.head, Cause::RolledBack, now)?;
+            // The new version has the same bytes, and the change that followed them is undone.
+            self.safety_pins.remove(&(id, rollback.version));
+        }
         let version = segment.head.next();
         segment.head = version;
         segment.modified = now;
@@ -86,6 +92,7 @@ impl State {
             self.leases.remove(&id);
         }
         self.change_order(id, |order| order.stage = Stage::Done { epoch: segment.epoch, head: version });
+        self.settle_safety_pin(&segment, now);
         self.retain(&mut segment);
         self.put(segment);
         attributes.iter().for_each(|attributes| self.attach(id, version, attributes));

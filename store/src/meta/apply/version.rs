@@ -85,6 +85,7 @@ impl State {
             pinned: details.pin,
         };
         segment.versions.insert(version, Arc::new(record));
+        self.settle_safety_pin(&segment, now);
         self.retain(&mut segment);
         self.put(segment);
         self.file(commit.segment, version, filing);
@@ -125,8 +126,8 @@ impl State {
     }
 
     /// Applies retention (R7). Keeps the newest K versions, the newest of those that lack the fewest copies, the
-    /// newest with a copy on another node, the newest in global storage, pinned versions, those that
-    /// uploads need, and those that the segment's order and rules ask for.
+    /// newest with a copy on another node, the newest in global storage, pinned versions, those with a
+    /// safety pin, those that uploads need, and those that the segment's order and rules ask for.
     pub(super) fn retain(&self, segment: &mut Segment) {
         let keep = usize::try_from(segment.keep).unwrap_or(usize::MAX);
         let mut kept: BTreeSet<Version> = segment.versions.keys().rev().take(keep).copied().collect();
@@ -146,7 +147,8 @@ impl State {
         kept.extend(restored);
         let uploaded = self.cursors.get(&segment.id).map(|cursor| cursor.version);
         let for_uploads = self.version_in_upload(segment.id).into_iter().chain(uploaded);
-        for version in for_uploads.chain(self.steered_versions(segment)) {
+        let for_safety = self.safety_pins_of(segment).map(|(version, _)| version);
+        for version in for_safety.chain(for_uploads).chain(self.steered_versions(segment)) {
             if kept.len() < VERSIONS_MAX {
                 kept.insert(version);
             }

@@ -159,3 +159,18 @@ fn name_without_a_keeper_cannot_be_claimed_until_a_rollback() {
     cluster.cairn("n2", rollback.split(' ')).expect(0);
     cluster.cairn("n2", ["claim", "app"]).expect(0);
 }
+
+#[test]
+fn fold_that_has_lost_most_files_pins_its_predecessor() {
+    let Some((cluster, machine)) = Machine::apart(3) else { return };
+    let agent = machine.start(&cluster, SYNC);
+    let writer =
+        "for n in $(seq 100000); do echo $n >> log; [ ! -e ../../go ] || rm -f file-*; sync .; echo record $n; done";
+    machine.begin(&format!("seq 200 | split -l 1 - file-; {writer}"));
+    until_appending(&cluster, &agent, "n2");
+    fs::write(machine.home.join("go"), "").unwrap();
+    let (version, cause) = until("a version is pinned", || crate::agent::safety_pins::pins(&cluster).pop());
+    let out = machine.home.join("pinned");
+    Run::of(cluster.command("n2", ["load", "app", "--version", &version.to_string(), "--out"]).arg(&out)).expect(0);
+    assert_eq!((cause.as_str(), fs::read_dir(out).unwrap().count()), ("shrunk", 201));
+}

@@ -315,7 +315,7 @@ impl Saves {
     }
 
     pub(super) fn pin_or_save(&mut self, context: &mut Context<'_>, attempt: Attempt) -> SaveProgress {
-        match self.good.next().filter(|action| matches!(action, Action::Pin(_))) {
+        match self.good.next().filter(|action| matches!(action, Action::Pin(_) | Action::Safeguard(..))) {
             Some(pin) => {
                 self.step = SaveStep::Pinning(attempt);
                 self.change_pin(context, pin);

@@ -7,6 +7,7 @@ mod store;
 
 use std::time::Duration;
 
+use cairn_client_protocol::api::steer::ShownSafetyPin;
 use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
 use cairn_node::env::ObjectError;
 use cairn_node::history::explain;
@@ -55,7 +56,8 @@ fn print_result(query: impl Future<Output: serde::Serialize>) -> Result<u8, Fail
 
 async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -> Result<u8, Failure> {
     let (host, secrets) = store.open()?;
-    let versions = match History::new(host.clone(), secrets, name).versions().await {
+    let history = History::new(host.clone(), secrets, name);
+    let versions = match history.versions().await {
         // A directory cannot be listed before its first use.
         Err(Error::Store(_)) if matches!(host.objects.size(MARK).await, Err(ObjectError::Missing)) => Vec::new(),
         listed => listed.map_err(|error| explain(name, error))?,
@@ -63,7 +65,11 @@ async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -
     if versions.is_empty() {
         return Err(lacks(store, &format!("version of {name}")));
     }
-    print(&StoredHistory::new(name, versions.into_iter().filter(|(_, created)| *created >= since)), format)?;
+    let mut view = StoredHistory::new(name, versions.into_iter().filter(|(_, created)| *created >= since));
+    for note in history.safety_pins().await.map_err(|error| explain(name, error))? {
+        view.pin(note.version, &ShownSafetyPin::new(note.cause, note.since));
+    }
+    print(&view, format)?;
     Ok(0)
 }
 

@@ -51,6 +51,22 @@ fn commands_since_0_2_0_match_their_fixture() {
 }
 
 #[test]
+fn commands_for_safety_pins_match_their_fixture() {
+    use cairn_store::meta::SafetyCommand;
+    use cairn_store::safety::Cause;
+
+    let (segment, version, node) = (SegmentId(Uuid::from_u128(1)), Version(7), NodeId(2));
+    let request = Request { id: RequestId(Uuid::from_u128(5)), until: LogTime(6) };
+    let ends = Cause::ALL.map(|cause| SafetyCommand::End { segment, version, cause });
+    let of_nodes = ends.into_iter().chain([SafetyCommand::Shrinking { segment, version }]).map(Command::Safety);
+    let reports = [Report::Safeguard(version, Cause::Changed), Report::NoRoom];
+    let all =
+        Vec::from_iter(of_nodes.chain(reports.map(|report| Command::Report { request, segment, node, report })));
+    assert!(all.iter().all(|command| command.level() == Level(6)));
+    assert_written_as("log-commands-safety.bin", all);
+}
+
+#[test]
 fn commands_since_0_4_0_match_their_fixture() {
     let scope = Scope::IfNewest(Digest::of(b"bytes"));
     let request = Request { id: RequestId(Uuid::from_u128(5)), until: LogTime(60_000) };
@@ -401,5 +417,6 @@ fn number(command: &Command) -> usize {
         Command::Revive { .. } => 45,
         Command::Import { .. } => 46,
         Command::MoveCursor { .. } => 47,
+        Command::Safety(_) => 48,
     }
 }

@@ -3,6 +3,7 @@
 use cairn_client_protocol::api::apps::{App, AppState, Warning, WarningKind};
 use cairn_client_protocol::status_file::overdue_after;
 use cairn_store::level::Level;
+use cairn_store::safety::Cause;
 
 use super::Case;
 use crate::core::applications::Gaps;
@@ -19,6 +20,7 @@ pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
         no_version(case, app, gaps),
         unsaved_volume(case),
         moved_aside(case),
+        changed_files(case),
         fragile_quorum(case, app),
         rarely_syncs(case),
         settings_differ(case),
@@ -65,6 +67,18 @@ fn moved_aside(case: &Case<'_>) -> Option<Warning> {
         case.name
     );
     Some(Warning { kind: WarningKind::MovedAside, message, fails_health: false })
+}
+
+/// Names the last change during a stop, for seven days. A later rollback has settled that change.
+fn changed_files(case: &Case<'_>) -> Option<Warning> {
+    let (state, name) = (case.judge.state, case.name);
+    let last = state.safety_pins_of(case.segment?).rfind(|(_, pin)| pin.cause >= Cause::Changed);
+    let (version, _) = last.filter(|(_, pin)| pin.cause == Cause::Changed && state.time < pin.until)?;
+    let message = format!(
+        "the files of {name} were changed during a stop; undo that with `cairn rollback {name} --version {version}`, \
+         or accept it with `cairn unpin {name} --version {version}`"
+    );
+    Some(Warning { kind: WarningKind::ChangedFiles, message, fails_health: false })
 }
 
 fn fragile_quorum(case: &Case<'_>, app: &App) -> Option<Warning> {

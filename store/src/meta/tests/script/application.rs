@@ -3,7 +3,8 @@
 use super::super::ids::{self, short};
 use super::parse::{Words, version};
 use crate::application::{OwnerReport, Report};
-use crate::meta::{Command, State};
+use crate::meta::{Command, SafetyCommand, State};
+use crate::safety::Cause;
 use crate::segment::Epoch;
 use crate::time::LogTime;
 
@@ -17,6 +18,8 @@ pub(super) fn command(words: &mut Words<'_>, now: LogTime) -> Command {
         "left" => Report::Left,
         "pin" => Report::Pin(meant.unwrap()),
         "unpin" => Report::Unpin(meant.unwrap()),
+        "safeguard" => Report::Safeguard(meant.unwrap(), cause(words)),
+        "no-room" => Report::NoRoom,
         "started" => owner(OwnerReport::Started(meant)),
         "steady" => owner(OwnerReport::Steady(meant.unwrap_or_default())),
         "failed" => owner(OwnerReport::Failed),
@@ -51,6 +54,42 @@ pub(super) fn show(state: &State) -> Vec<String> {
         lines.extend(worked_until.map(|until| format!("  worked until {} ms", until.0)));
         lines.extend(application.fell_back.map(|step| format!("  went back from v{} to v{}", step.from, step.to)));
         lines.extend(application.maintenance_since.map(|since| format!("  maintenance since {} ms", since.0)));
+    }
+    lines
+}
+
+pub(super) fn safety_command(words: &mut Words<'_>) -> Command {
+    let verb = words.first();
+    let (segment, version) = (ids::segment(words.id("segment", 'S')), version(words.get("version")));
+    Command::Safety(match verb {
+        "shrinking" => SafetyCommand::Shrinking { segment, version },
+        "end" => SafetyCommand::End { segment, version, cause: cause(words) },
+        other => panic!("no such command: safety {other}"),
+    })
+}
+
+fn cause(words: &mut Words<'_>) -> Cause {
+    let word = words.get("cause");
+    Cause::ALL.into_iter().find(|cause| cause.as_str() == word).unwrap()
+}
+
+/// Prints the versions of every segment, and their safety pins.
+pub(super) fn show_safety(state: &State) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (id, segment) in &state.segments {
+        let barred = state.barred_versions(segment);
+        for version in segment.versions.keys() {
+            let pin = state.safety_pins.get(&(*id, *version));
+            let notes = [
+                pin.map(|pin| pin.cause.as_str()),
+                pin.filter(|_| *version == segment.head).map(|_| "pending"),
+                pin.and_then(|pin| pin.held_for).map(|_| "held"),
+                pin.filter(|pin| pin.has_expired(state.time)).map(|_| "expired"),
+                barred.contains(version).then_some("barred"),
+            ];
+            let notes: String = notes.into_iter().flatten().map(|note| format!(" {note}")).collect();
+            lines.push(format!("{} v{version}{notes}", short(id.0)));
+        }
     }
     lines
 }

@@ -163,6 +163,7 @@ pub(super) fn command(
         "log" => super::commit_log::command(words, now, printer),
         "import" => super::history::import(words, now, printer),
         "cursor" => super::history::move_cursor(words),
+        "safety" => super::application::safety_command(words),
         "report" => super::application::command(words, now),
         "uploading" => Command::Uploading {
             segment: ids::segment(words.id("segment", 'S')),

@@ -116,6 +116,7 @@ impl Printer {
                 let tier = state.tier().map_or_else(|| "none".into(), |tier| short(tier.0));
                 state.tiers.iter().map(reach).chain([format!("the cluster's is {tier}")]).collect()
             }
+            "safety" => super::application::show_safety(state),
             "applications" => super::application::show(state),
             "uploads" => {
                 let line = |(id, upload): (&crate::id::SegmentId, &Upload)| match *upload {

@@ -1,0 +1,60 @@
+//! A writer's changes to the [safety pins](crate::safety) of its history.
+
+use std::collections::BTreeSet;
+
+use cairn_store::safety::displaced;
+use cairn_store::segment::Version;
+
+use super::Writer;
+use crate::error::Error;
+use crate::safety::SafetyNote;
+
+impl Writer {
+    /// Returns whether [`Writer::append`] would add this version.
+    pub async fn can_append(&self, version: Version) -> bool {
+        version > self.newest() && version >= self.highest.lock().await.0
+    }
+
+    /// Pins the newest version for `new`, and ends the safety pins that `lasts` rejects or that `new` displaces. The
+    /// caller must not append meanwhile. Sends no request unless something changes, or the notes are still unknown.
+    ///
+    /// Only the newest version can be pinned, because a sweep may be deleting any other.
+    pub async fn update_safety_pins(
+        &self,
+        new: Option<SafetyNote>,
+        lasts: impl Fn(&SafetyNote) -> bool,
+    ) -> Result<(), Error> {
+        let mut known = self.safety_notes.lock().await;
+        // The notes are listed again after a failure, which may have left the head unwritten.
+        let is_sure = known.is_some();
+        let pins = self.tenure.lock().await.head.pins.clone();
+        let new = new.filter(|note| note.version == self.newest() && !pins.contains(&note.version) && lasts(note));
+        if pins.is_empty() && new.is_none() && !is_sure {
+            return Ok(());
+        }
+        let stored = match known.take() {
+            Some(stored) => stored,
+            None => self.history.safety_notes().await?,
+        };
+        let lasting = stored.iter().filter(|note| pins.contains(&note.version) && lasts(note));
+        let mut wanted: Vec<SafetyNote> = lasting.copied().chain(new).collect();
+        let causes: Vec<_> = wanted.iter().map(|note| (note.version, note.cause)).collect();
+        let surplus = displaced(&causes, |_| false);
+        wanted.retain(|note| Some(note.version) != surplus);
+
+        for note in wanted.iter().filter(|note| !stored.contains(note)) {
+            self.history.write_safety_note(*note).await?;
+        }
+        let versions = |notes: &[SafetyNote]| notes.iter().map(|note| note.version).collect::<BTreeSet<_>>();
+        let next = &(&pins - &versions(&stored)) | &versions(&wanted);
+        // A successor may continue from an upload that was never confirmed, so the pin must be stored before that upload.
+        if next != pins || !is_sure && !stored.is_empty() {
+            self.write_head(|head| head.pins = next).await?;
+        }
+        for note in stored.iter().filter(|note| !wanted.contains(note)) {
+            self.history.host.delete(&self.history.key(note)).await?;
+        }
+        *known = Some(wanted);
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! Safety pins keep the former newest version of an application if the next one does not simply continue it (R27).
+//!
+//! A pin on the newest version is *pending*: it takes effect with the commit of a successor. Safety pins are stored apart
+//! from ordinary pins, so they count towards no limit of those, and an agent of any release pins and unpins as before.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+use crate::segment::Version;
+use crate::time::{LogTime, WallTime};
+
+/// Maximum number of safety pins of a segment, without a pending one.
+pub const SAFETY_PINS_MAX: usize = 6;
+/// Time for which a safety pin lasts.
+pub const SAFETY_PIN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Number of edits whose pins are [held](SafetyPin::held_for).
+pub const HELD_EDITS_MAX: usize = 2;
+
+/// The reason for a safety pin. Of two reasons for one version, the later variant counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// The next version has lost over half of the files or bytes.
+    Shrunk,
+    /// The next version comes from files that may not descend from this one.
+    UnknownDescent,
+    /// The next version comes from files that were changed during a stop.
+    Changed,
+    /// The next version is a rollback.
+    RolledBack,
+    /// The next version has the files that an operator has given.
+    GivenFiles,
+}
+
+impl Cause {
+    /// All causes.
+    pub const ALL: [Self; 5] =
+        [Self::Shrunk, Self::UnknownDescent, Self::Changed, Self::RolledBack, Self::GivenFiles];
+
+    /// Returns the word in JSON and in the keys of a history.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Shrunk => "shrunk",
+            Self::UnknownDescent => "unknown_descent",
+            Self::Changed => "changed",
+            Self::RolledBack => "rolled_back",
+            Self::GivenFiles => "given_files",
+        }
+    }
+
+    /// Returns whether an operator has decided against the pinned version.
+    pub fn is_ordered(self) -> bool {
+        matches!(self, Self::RolledBack | Self::GivenFiles)
+    }
+}
+
+/// The safety pin of one version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SafetyPin {
+    /// The reason.
+    pub cause: Cause,
+    /// Time of the successor's commit.
+    pub since: WallTime,
+    /// Log time at which the pin expires, unless it is held.
+    pub until: LogTime,
+    /// The node on which the files were changed, for the last two edits. Such a pin neither expires nor gives way until
+    /// the command has run well on another node.
+    pub held_for: Option<NodeId>,
+}
+
+impl SafetyPin {
+    /// Returns whether the pin is due to end.
+    pub fn has_expired(&self, now: LogTime) -> bool {
+        self.held_for.is_none() && self.until <= now
+    }
+}
+
+/// Chooses the pin that ends because there are more than [`SAFETY_PINS_MAX`]. `pins` ascend, and the last one is new.
+///
+/// A pin for shrinking goes first, so it displaces no other kind. If a state has shrunk in consecutive versions, the
+/// first of those is the most complete, and the others go before it.
+pub fn displaced(pins: &[(Version, Cause)], is_held: impl Fn(Version) -> bool) -> Option<Version> {
+    let shrunk = || pins.iter().filter(|(_, cause)| *cause == Cause::Shrunk).map(|(version, _)| *version);
+    let continued = shrunk().find(|version| shrunk().any(|earlier| earlier.next() == *version));
+    let oldest = || pins.iter().map(|(version, _)| *version).find(|version| !is_held(*version));
+    continued.or_else(|| shrunk().next()).or_else(oldest).filter(|_| pins.len() > SAFETY_PINS_MAX)
+}
