@@ -62,6 +62,8 @@ impl Level {
     pub const OUTAGES: Self = Self(5);
     /// The level from which the versions of an application get safety pins.
     pub const SAFETY_PINS: Self = Self(6);
+    /// The level from which a rollback can take given files.
+    pub const GIVEN_FILES: Self = Self(6);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(6);
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, RequestId};
+use crate::name::Name;
 use crate::node::NodeName;
 use crate::segment::{Epoch, Segment, Version};
 use crate::time::{LogTime, WallTime};
@@ -22,6 +23,12 @@ pub const NEVER_MAX: usize = 256;
 /// Maximum length of the reason why an order failed, in characters.
 pub const REASON_CHARS_MAX: usize = 1024;
 
+/// The target of a rollback that stands for the files under the [`staging_name`]. An agent only passes the number on, so
+/// one of any release executes such a rollback.
+pub const GIVEN_FILES: Version = Version::NONE;
+/// Label of the version under a [`staging_name`]. Its value is the id of the segment that may take that version.
+pub const GIVEN_TO: &str = "given-to";
+
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -32,6 +39,11 @@ pub type Labels = BTreeMap<String, String>;
 /// take for its own.
 pub fn epoch_after_rollback(epoch: Epoch) -> Epoch {
     epoch.next().next()
+}
+
+/// Returns the name under which given files wait for the rollback of `name`. `None` if it would be too long.
+pub fn staging_name(name: &Name) -> Option<Name> {
+    format!("{name}.given-files").parse().ok()
 }
 
 /// The nodes that may own a segment. They are named, so the rule also holds for a replacement and after a restore.

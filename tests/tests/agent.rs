@@ -6,6 +6,7 @@ mod bad_agents;
 mod cgroups;
 mod failover;
 mod freezes;
+mod given_files;
 mod hooks;
 mod mount;
 mod moves;

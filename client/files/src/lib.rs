@@ -7,6 +7,7 @@
 //! - `shared_map`: a memory map, for probes of a file system;
 //! - [`page_hashes`]: finds the pages that have changed;
 //! - [`synced`]: recognises the state of an agent with `--sync`;
+//! - [`given`]: checks the files that an operator gives as a state;
 //! - [`sqlite`]: recognises databases and their side files.
 //!
 //! **Writing**, from the top layer down
@@ -21,6 +22,7 @@ pub mod abandonable;
 pub mod atomic_file;
 pub mod blocking;
 pub mod fcntl;
+pub mod given;
 pub mod page_hashes;
 pub mod replaced;
 pub mod shared_map;

@@ -5,7 +5,8 @@
 //! - [`commit_log`]: appends patches, which the nodes later turn into versions;
 //! - [`load`]: loads a version; [`fetch`]: reads it from a node's data plane; [`deliver`]: writes it to the caller's
 //!   output; [`progress`]: reports on saves and loads;
-//! - [`claim`]: ownership; [`orders`]: rules, moves and rollbacks; `apps`: the status of applications;
+//! - [`claim`]: ownership; [`orders`]: rules, moves and rollbacks; [`given`]: a rollback to files;
+//!   `apps`: the status of applications;
 //! - [`watch`]: follows committed changes; [`standby`]: keeps a node's copy up to date with them;
 //! - [`history`]: takes, reads and releases a history in global storage;
 //! - [`backup`]: backs up a cluster's metadata, and restores it; `keys`: manages keys;
@@ -18,6 +19,7 @@ pub mod commit_log;
 pub mod connection;
 pub mod deliver;
 pub mod fetch;
+pub mod given;
 pub mod history;
 pub(crate) mod keys;
 pub mod load;

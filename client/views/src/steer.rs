@@ -7,6 +7,7 @@ use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::steering;
+use cairn_store::steering::GIVEN_FILES;
 use serde::Serialize;
 
 use super::text::{View, facts};
@@ -103,7 +104,7 @@ pub struct RolledBack<'a> {
     name: &'a Name,
     /// The new version.
     version: Option<Version>,
-    /// The version whose bytes it has.
+    /// The version whose bytes it has, or 0 for given files.
     from: Version,
     epoch: Epoch,
     by_agent: bool,
@@ -123,6 +124,8 @@ impl View for RolledBack<'_> {
         } else {
             format!("the epoch is now {epoch}")
         };
-        format!("version {} of {name} has the bytes of version {from}; {then}", or_dash(*version))
+        let from =
+            if *from == GIVEN_FILES { "the given files".into() } else { format!("the bytes of version {from}") };
+        format!("version {} of {name} has {from}; {then}", or_dash(*version))
     }
 }

@@ -169,6 +169,17 @@ pub enum RemoteTask {
         /// The epoch in which it will be committed.
         epoch: Epoch,
     },
+    /// Like `Twin`, for a new version of another segment. Since level 6.
+    TwinFor {
+        /// The existing copy.
+        copy: CopyId,
+        /// The other segment.
+        segment: SegmentId,
+        /// Its new version.
+        version: Version,
+        /// The epoch in which that will be committed.
+        epoch: Epoch,
+    },
 }
 
 /// The result of a task.

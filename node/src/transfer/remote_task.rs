@@ -72,7 +72,7 @@ impl RemoteTasks {
                 RemoteTask::Deposit { .. } | RemoteTask::Archive { .. } => Some(&global.foreground_uploads),
                 // The requester already holds a permit, and the permit holders here may be waiting for the requester.
                 RemoteTask::Recall { .. } => None,
-                RemoteTask::Twin { .. } => Some(twinning),
+                RemoteTask::Twin { .. } | RemoteTask::TwinFor { .. } => Some(twinning),
             };
             let permit = OptionFuture::from(permits.map(|permits| permits.acquire()));
             let _permit = meter.while_queued(env, permit).await;
@@ -93,7 +93,10 @@ impl RemoteTasks {
                 RemoteTask::Recall { segment, version } => {
                     fetch(transfers, id, segment, version, Sources::Direct, &meter).await.map(|_| Report::Fetched)
                 }
-                RemoteTask::Twin { copy, version, epoch } => storage.twin(copy, version, epoch, &meter).await,
+                RemoteTask::Twin { copy, version, epoch } => storage.twin(copy, None, version, epoch, &meter).await,
+                RemoteTask::TwinFor { copy, segment, version, epoch } => {
+                    storage.twin(copy, Some(segment), version, epoch, &meter).await
+                }
                 RemoteTask::Verify { copy } => {
                     let verdict = verified.verify(transfers, copy, limits.repair_payload(), &meter).await;
                     storage.act_on(copy, None, verdict).await;

@@ -19,6 +19,7 @@ mod upload;
 mod version;
 
 pub use self::pin::check_room_for_pin;
+pub use self::rollback::RollbackSource;
 use crate::access::Denial;
 use crate::level::Level;
 use crate::meta::apply::archive::Filing;

@@ -10,7 +10,7 @@ use crate::lease::{LEASE_MAX, LEASE_MIN};
 use crate::meta::state::State;
 use crate::name::Name;
 use crate::node::{Member, Role};
-use crate::safety::SAFETY_PINS_MAX;
+use crate::safety::{Cause, SAFETY_PINS_MAX};
 use crate::segment::{Epoch, PINS_MAX, Segment, Version, VersionRecord};
 
 /// Returns a description of each invariant that the state violates.
@@ -274,7 +274,9 @@ fn check_step(old: &Segment, new: &Segment, after: &State, wrong: &mut Vec<Strin
         must(*version == old.head.next(), "a version does not follow the head");
         must(record.epoch == old.epoch, "a version was committed in another epoch");
         // A released name can be rolled back: old bytes, and a new epoch.
-        let is_rollback = new.epoch > old.epoch && old.versions.values().any(|older| older.digest == record.digest);
+        let is_given = after.safety_pins.get(&(new.id, old.head)).is_some_and(|pin| pin.cause == Cause::GivenFiles);
+        let is_known = old.versions.values().any(|older| older.digest == record.digest);
+        let is_rollback = new.epoch > old.epoch && (is_known || is_given);
         let owner = if is_rollback { old.last_owner() } else { old.owner };
         let deputy = after.applications.get(&new.id).and_then(|application| application.deputy);
         let is_deputy = deputy == Some((old.epoch, record.owner));

@@ -151,7 +151,9 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
             | SteerCommand::Post { segment, task: Task::Move(_), .. }
             | SteerCommand::Advance { segment, .. } => Need::Segment(Right::Claim, *segment),
             SteerCommand::Post { segment, task: Task::RollBack(_), .. } => Need::RollBack(*segment),
-            SteerCommand::RollBack { rollback, .. } => Need::RollBack(rollback.segment),
+            SteerCommand::RollBack { rollback, .. } | SteerCommand::TakeGiven { rollback, .. } => {
+                Need::RollBack(rollback.segment)
+            }
             SteerCommand::Restore { .. } => Need::Cluster(Right::Operate),
         },
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_store::application::OwnerReport;
 use cairn_store::segment::Version;
+use cairn_store::steering::GIVEN_FILES;
 use rustix::process::Signal;
 
 use super::action::{Action, Exit, Topic};
@@ -464,6 +465,7 @@ fn purpose(task: Task) -> String {
     match task {
         Task::HandOver => "an operator is moving the name to another node".into(),
         Task::Evacuate => "this machine's node cannot save, so the name is handed over to a standby".into(),
+        Task::RollBack(GIVEN_FILES) => "an operator is replacing the state with given files".into(),
         Task::RollBack(version) => format!("an operator is rolling back to version {version}"),
     }
 }

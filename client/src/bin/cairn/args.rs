@@ -86,10 +86,10 @@ pub(crate) enum Command {
     ///
     /// The options replace the segment's earlier ones. Versions that only those kept are removed at once.
     Retain(RetainArgs),
-    /// Make the bytes of an older version the newest, under a new version number.
+    /// Make an older version, or given files, the newest version.
     ///
     /// If `cairn run` holds the lease, it stops its command, saves, and starts it again from those bytes. Without a
-    /// lease, the epoch rises.
+    /// lease, the epoch rises. The former newest version of an application stays pinned for seven days.
     Rollback(RollbackArgs),
     /// Move an application to another node.
     ///

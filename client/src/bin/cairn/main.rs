@@ -201,6 +201,9 @@ async fn run_command(
         Command::Pin(args) => pin::pin(&client, args, output).await,
         Command::Unpin(args) => pin::unpin(&client, args, output).await,
         Command::Retain(args) => orders::retain(&client, args, output).await,
+        Command::Rollback(args) if args.files.is_some() => {
+            Box::pin(orders::files::run(&client, &globals, args, output)).await
+        }
         Command::Rollback(args) => match args.store() {
             Some(store) => Box::pin(bucket::rollback(&globals, &store, args, output)).await,
             None => orders::rollback(&client, args, output).await,

@@ -79,7 +79,7 @@ async fn register(core: &Core, held: Held) -> Result<(), Error> {
         |other: &Held| other.digest == held.digest && state.standing(segment, version, other.copy) == Standing::Open;
     let meter = Arc::default();
     if !local.iter().any(is_twin)
-        && let Report::Verified(verdict) = core.storage.twin(held.copy, version, held.epoch, &meter).await?
+        && let Report::Verified(verdict) = core.storage.twin(held.copy, None, version, held.epoch, &meter).await?
     {
         if verdict == Verdict::Unknown {
             return Err(Error::unavailable("the copy cannot be read now"));

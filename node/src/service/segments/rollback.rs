@@ -52,14 +52,22 @@ impl Service {
                     receipts: Vec::new(),
                     order: *order,
                 };
-                let record = state.check_rollback(&rollback).map_err(|rejection| explain(core, name, &rejection))?;
-                let twins = self.make_twins(&state, segment, record);
+                let (source, _, record) =
+                    state.check_rollback(&rollback).map_err(|rejection| explain(core, name, &rejection))?;
+                let given = Some(source.id).filter(|source| *source != id);
+                let target = given.map_or(format!("version {version}"), |_| "the given files".into());
+                let twins = self.make_twins(&state, segment, record, given.is_some());
                 rollback.receipts = meter.while_queued(&core.env, twins).await.map_err(|(code, why)| {
-                    Error::new(code, format!("cannot roll {name} back to version {version}: {why}"))
+                    Error::new(code, format!("cannot roll {name} back to {target}: {why}"))
                         .hint(format!("see `cairn history {name}`; nothing was changed"))
                 })?;
-                let command =
-                    |request| Command::Steer(SteerCommand::RollBack { request, rollback: rollback.clone() });
+                let command = |request| {
+                    let rollback = rollback.clone();
+                    Command::Steer(match given {
+                        Some(given) => SteerCommand::TakeGiven { request, rollback, given },
+                        None => SteerCommand::RollBack { request, rollback },
+                    })
+                };
                 (
                     propose_step(core, self.caller.who(), name, step, self.deadline(*wait), command).await?,
                     rollback.receipts,
@@ -120,12 +128,15 @@ impl Service {
         state: &State,
         segment: &Segment,
         record: &VersionRecord,
+        is_given: bool,
     ) -> Result<Vec<Receipt>, (Code, String)> {
         let (core, version, epoch) = (&self.core, segment.head.next(), segment.epoch);
         let holders: Vec<_> = record.durable().filter(|copy| state.is_up(copy.node)).collect();
-        let asked = holders
-            .iter()
-            .map(|copy| core.remote_tasks.delegate(copy.node, RemoteTask::Twin { copy: copy.id, version, epoch }));
+        let task = |copy| match is_given {
+            true => RemoteTask::TwinFor { copy, segment: segment.id, version, epoch },
+            false => RemoteTask::Twin { copy, version, epoch },
+        };
+        let asked = holders.iter().map(|copy| core.remote_tasks.delegate(copy.node, task(copy.id)));
         let (mut receipts, mut reasons, mut damaged) = (Vec::new(), Vec::new(), 0);
         for (copy, report) in holders.iter().zip(join_all(asked).await) {
             let node = core.cluster.name_of(copy.node);

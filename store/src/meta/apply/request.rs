@@ -31,7 +31,8 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
         | Command::Steer(
             SteerCommand::Set { request, .. }
             | SteerCommand::Post { request, .. }
-            | SteerCommand::RollBack { request, .. },
+            | SteerCommand::RollBack { request, .. }
+            | SteerCommand::TakeGiven { request, .. },
         ) => Some(*request),
         Command::Tick
         | Command::Found { .. }
@@ -111,7 +112,7 @@ pub(super) fn fingerprint(command: &Command) -> u64 {
         Command::Access(AccessCommand::Revoke { name, .. }) => format!("revoke {name}"),
         Command::Steer(SteerCommand::Set { segment, .. }) => format!("set {segment}"),
         Command::Steer(SteerCommand::Post { segment, order, .. }) => format!("post {segment} {order}"),
-        Command::Steer(SteerCommand::RollBack { rollback, .. }) => {
+        Command::Steer(SteerCommand::RollBack { rollback, .. } | SteerCommand::TakeGiven { rollback, .. }) => {
             format!("roll back {} {}", rollback.segment, rollback.version)
         }
         _ => return 0,

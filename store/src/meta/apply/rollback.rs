@@ -1,23 +1,56 @@
-//! A rollback: a new version with the bytes of an older one. Its copies are new names for the files of that version.
+//! A rollback: a new version with the bytes of an older one, or of given files. Its copies are new names for the files of
+//! that version.
 
 use std::sync::Arc;
 
+use crate::id::SegmentId;
+use crate::level::Level;
 use crate::meta::apply::steer::in_progress;
 use crate::meta::apply::version::{check_labels, committed_by};
-use crate::meta::command::{Outcome, Rejection, Reply, Request, RollBack};
+use crate::meta::command::{Outcome, Rejection, Reply, Request, RollBack, Scope};
 use crate::meta::reply::SteerRejection;
 use crate::meta::state::{COPIES_MAX, State};
 use crate::safety::Cause;
-use crate::segment::{Segment, VersionRecord};
-use crate::steering::{Order, Stage, Task, epoch_after_rollback};
+use crate::segment::{Kind, Segment, Version, VersionRecord};
+use crate::steering::{GIVEN_FILES, GIVEN_TO, Order, Stage, Task, epoch_after_rollback, staging_name};
 use crate::time::WallTime;
 
+/// The version whose bytes a rollback takes, with its segment and its record.
+pub type RollbackSource<'a> = (&'a Segment, Version, &'a Arc<VersionRecord>);
+
 impl State {
+    /// Returns the version that a rollback of `segment` to `version` takes.
+    ///
+    /// # Errors
+    /// The version does not exist, or the given files are of another kind.
+    pub fn rollback_source<'a>(
+        &'a self,
+        segment: &'a Segment,
+        version: Version,
+    ) -> Result<RollbackSource<'a>, Rejection> {
+        let missing = Rejection::NoSuchVersion(version);
+        if version != GIVEN_FILES || self.level < Level::GIVEN_FILES {
+            return Ok((segment, version, segment.versions.get(&version).ok_or(missing)?));
+        }
+        // The label is the consent of a caller that may save under that name. A later version could differ from the copies.
+        let first = Version::NONE.next();
+        let is_meant = |given: &&Arc<Segment>| {
+            given.head == first && given.labels.get(GIVEN_TO) == Some(&segment.id.to_string())
+        };
+        let given = staging_name(&segment.name).and_then(|name| self.by_name(&name)).filter(is_meant);
+        let (given, record) = given.and_then(|given| Some((given, given.versions.get(&first)?))).ok_or(missing)?;
+        if given.kind != segment.kind && (given.kind, segment.head) != (Kind::Tree, Version::NONE) {
+            return Err(Rejection::OutOfBounds("the kind of the given files".into()));
+        }
+        self.check_unleased(given)?;
+        Ok((given, first, record))
+    }
+
     /// Checks everything about a rollback except its receipts.
     ///
     /// # Errors
     /// The segment has changed, lacks the version, or has a lease whose holder has not accepted this order.
-    pub fn check_rollback(&self, rollback: &RollBack) -> Result<&Arc<VersionRecord>, Rejection> {
+    pub fn check_rollback(&self, rollback: &RollBack) -> Result<RollbackSource<'_>, Rejection> {
         let segment = self.segment(rollback.segment)?;
         let task = Task::RollBack(rollback.version);
         let is_meant =
@@ -34,16 +67,25 @@ impl State {
         if segment.head != rollback.after {
             return Err(Rejection::HeadMoved { head: segment.head });
         }
-        segment.versions.get(&rollback.version).ok_or(Rejection::NoSuchVersion(rollback.version))
+        self.rollback_source(segment, rollback.version)
     }
 
-    pub(super) fn roll_back(&mut self, request: &Request, rollback: &RollBack, now: WallTime) -> Reply {
+    pub(super) fn roll_back(
+        &mut self,
+        request: &Request,
+        rollback: &RollBack,
+        given: Option<SegmentId>,
+        now: WallTime,
+    ) -> Reply {
         let id = rollback.segment;
         let segment = self.segment(id)?;
         if let Some(earlier) = committed_by(segment, request) {
             return Ok(earlier);
         }
-        let old = self.check_rollback(rollback)?;
+        let (source, from, old) = self.check_rollback(rollback)?;
+        if source.id != given.unwrap_or(id) {
+            return Err(Rejection::NoSuchVersion(rollback.version));
+        }
         if rollback.receipts.len() > COPIES_MAX {
             return Err(Rejection::OutOfBounds("the number of copies".into()));
         }
@@ -69,11 +111,16 @@ impl State {
             ended: Vec::new(),
             pinned: false,
         };
-        let attributes = self.attributes_of(id, rollback.version).cloned();
+        let attributes = self.attributes_of(source.id, from).cloned();
         let labels = self.labels_of(id, rollback.version).cloned().unwrap_or_default();
 
         let mut segment = Segment::clone(segment);
-        if self.has_safety_net(id) {
+        segment.kind = source.kind;
+        if segment.head == Version::NONE {
+            segment.keep = source.keep;
+        } else if given.is_some() {
+            self.safeguard(id, segment.head, Cause::GivenFiles, now)?;
+        } else if self.has_safety_net(id) {
             self.safeguard(id, segment.head, Cause::RolledBack, now)?;
             // The new version has the same bytes, and the change that followed them is undone.
             self.safety_pins.remove(&(id, rollback.version));
@@ -99,6 +146,7 @@ impl State {
         self.label(id, version, &labels);
         self.logs.remove(&id);
         self.change_application(id, |application| application.failing = None);
+        given.map(|given| self.unregister(given, Scope::Segment)).transpose()?;
         Ok(Outcome::Committed { segment: id, version, epoch, digest, size })
     }
 }

@@ -22,7 +22,10 @@ impl State {
             SteerCommand::Set { segment, rule, .. } => self.set_rule(*segment, rule),
             SteerCommand::Post { segment, order, task, .. } => self.post(*segment, *order, task),
             SteerCommand::Advance { segment, order, step } => self.advance_order(*segment, *order, step),
-            SteerCommand::RollBack { request, rollback } => self.roll_back(request, rollback, now),
+            SteerCommand::RollBack { request, rollback } => self.roll_back(request, rollback, None, now),
+            SteerCommand::TakeGiven { request, rollback, given } => {
+                self.roll_back(request, rollback, Some(*given), now)
+            }
             SteerCommand::Restore { source, kept } => self.restore_kept(*source, kept),
         }
     }
@@ -50,7 +53,7 @@ impl State {
                 self.check_turn(segment, node, false)
             }
             Task::RollBack(version) => {
-                let record = segment.versions.get(version).ok_or(Rejection::NoSuchVersion(*version))?;
+                let (.., record) = self.rollback_source(segment, *version)?;
                 let is_readable = record.durable().any(|copy| self.is_up(copy.node));
                 if is_readable { Ok(()) } else { Err(SteerRejection::NoCopy(*version).into()) }
             }

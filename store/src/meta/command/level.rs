@@ -12,6 +12,7 @@ impl Command {
             Self::Access(_) => Level::KEYS,
             Self::SaveWith { .. } | Self::Reattach { .. } => Level::ATTRIBUTES,
             Self::Steer(SteerCommand::Set { rule: Rule::Keep(_), .. }) => Level::TRIMMING,
+            Self::Steer(SteerCommand::TakeGiven { .. }) => Level::GIVEN_FILES,
             Self::Steer(_) => Level::STEERING,
             Self::Measured { .. } | Self::Uploading { .. } => Level::PATCHES,
             Self::Safety(_) => Level::SAFETY_PINS,

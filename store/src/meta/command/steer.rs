@@ -53,6 +53,16 @@ pub enum SteerCommand {
         /// A batch of its rules and labels.
         kept: Vec<(SegmentId, Kept)>,
     },
+    /// Commits a new version with the bytes of [given files](crate::steering::GIVEN_FILES), and removes their segment.
+    /// Since level 6.
+    TakeGiven {
+        /// The client's request.
+        request: Request,
+        /// The new version.
+        rollback: RollBack,
+        /// The segment of the given files.
+        given: SegmentId,
+    },
 }
 
 /// The new version that a [`SteerCommand::RollBack`] asks for.

@@ -174,3 +174,17 @@ fn fold_that_has_lost_most_files_pins_its_predecessor() {
     Run::of(cluster.command("n2", ["load", "app", "--version", &version.to_string(), "--out"]).arg(&out)).expect(0);
     assert_eq!((cause.as_str(), fs::read_dir(out).unwrap().count()), ("shrunk", 201));
 }
+
+#[test]
+fn given_files_replace_the_state_of_an_open_log() {
+    let Some((cluster, machine)) = Machine::apart(3) else { return };
+    let mut agent = machine.start(&cluster, SYNC);
+    agent.until("started");
+    machine.begin(WRITER);
+    until_appending(&cluster, &agent, "n2");
+    let given = crate::agent::safety_pins::directory(&cluster, "backup", "given");
+    Run::of(cluster.command("n3", ["rollback", "app", "--timeout", "2m", "--files"]).arg(given)).expect(0);
+    agent.until("started");
+    machine.execute(&agent, "test ! -e log; echo ' and more' >> data; sync data");
+    machine.until_saved(&cluster, "data", "given and more\n");
+}

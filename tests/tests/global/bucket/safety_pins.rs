@@ -44,3 +44,21 @@ fn rollback_pins_the_former_newest_version() {
     bucket.cairn("rollback app --to URL --version 1").expect(0);
     assert_eq!(pins(&bucket), [(2, "rolled_back".into())]);
 }
+
+#[test]
+fn given_file_replaces_the_state_with_and_without_a_running_agent() {
+    let bucket = Bucket::in_directory();
+    save(&bucket, "old", "");
+    let agent = resume(&bucket, "a", "", "old");
+    write(&bucket, "backup", "first");
+    let mut give = bucket.command("rollback app --files backup/state");
+    cairn_tests::Run::of(give.env("CAIRN_KEY", "a/.state.cairn-node/operator.key")).expect(0);
+    agent.until_output("found first");
+    stop(agent).expect(0);
+
+    write(&bucket, "backup", "second");
+    bucket.cairn("rollback app --to URL --files backup/state").expect(0);
+    resume(&bucket, "a", "", "second");
+    assert_eq!(pins(&bucket), [(1, "given_files".into()), (2, "given_files".into())]);
+    assert_eq!(files::names(&bucket.folder("store/names")), ["app"]);
+}

@@ -1,6 +1,7 @@
 //! `cairn place`, `cairn maintenance`, `cairn retain`, `cairn move`, `cairn rollback`
 
 pub(crate) mod args;
+pub(crate) mod files;
 mod parts;
 
 use cairn_client_agent::machine::Origin;

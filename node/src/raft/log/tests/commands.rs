@@ -67,6 +67,17 @@ fn commands_for_safety_pins_match_their_fixture() {
 }
 
 #[test]
+fn command_for_given_files_matches_its_fixture() {
+    let all = steer_commands().into_iter().filter_map(|command| match command {
+        SteerCommand::RollBack { request, rollback } => {
+            Some(Command::Steer(SteerCommand::TakeGiven { request, rollback, given: SegmentId(Uuid::from_u128(9)) }))
+        }
+        _ => None,
+    });
+    assert_written_as("log-commands-given-files.bin", all.collect());
+}
+
+#[test]
 fn commands_since_0_4_0_match_their_fixture() {
     let scope = Scope::IfNewest(Digest::of(b"bytes"));
     let request = Request { id: RequestId(Uuid::from_u128(5)), until: LogTime(60_000) };

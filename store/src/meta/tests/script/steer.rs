@@ -36,7 +36,11 @@ pub(super) fn command(words: &mut Words<'_>, now: LogTime, backup: Option<&Backu
             let receipts = copies.map(|copy| receipt(copy, now)).collect();
             let (after, version) = (version(words.get("after")), version(words.get("version")));
             let rollback = RollBack { segment, epoch, after, version, receipts, order };
-            SteerCommand::RollBack { request: words.request(now), rollback }
+            let request = words.request(now);
+            match words.optional("given").map(|id| ids::segment(ids::number('S', id))) {
+                Some(given) => SteerCommand::TakeGiven { request, rollback, given },
+                None => SteerCommand::RollBack { request, rollback },
+            }
         }
         verb => SteerCommand::Set { request: words.request(now), segment, rule: rule(verb, words) },
     }

@@ -1,9 +1,11 @@
 //! Arguments of the commands that steer a segment.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client_host::bucket::{Store, store_url};
 use cairn_client_protocol::input::duration;
+use cairn_client_terminal::values::path;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::KEEP_MAX;
@@ -84,6 +86,11 @@ pub(crate) struct RollbackArgs {
     pub(crate) names: NamesArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
+    /// Use this file or directory instead of an older version.
+    ///
+    /// It must have data, and no process may write to it. It is uploaded before the application stops, and stays as it is.
+    #[arg(long, value_name = "PATH", value_parser = path(), group = "which", conflicts_with = "prefix")]
+    pub(crate) files: Option<PathBuf>,
     /// Roll back the history in this bucket or directory, without a cluster. Stop its agent first.
     #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with_all = ["prefix", "labels"])]
     to: Option<String>,
