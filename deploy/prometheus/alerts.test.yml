@@ -106,6 +106,7 @@ tests:
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="unsaved_volume"}', values: 7x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="settings_differ"}', values: 8x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="single_copy"}', values: 9x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="changed_files"}', values: 10x6 }
     alert_rule_test:
       - { alertname: CairnAppNoVersion, eval_time: 4m, exp_alerts: [] }
       - alertname: CairnAppBypass
@@ -118,6 +119,11 @@ tests:
         exp_alerts:
           - exp_labels: { job: a, severity: warning }
             exp_annotations: { summary: "Applications that have no version: 2. See `cairn apps`." }
+      - alertname: CairnAppChangedFiles
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications whose files were changed during a stop: 10. See `cairn apps`." }
       - alertname: CairnAppMovedAside
         eval_time: 0m
         exp_alerts:

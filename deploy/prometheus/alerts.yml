@@ -119,6 +119,12 @@ groups:
         annotations:
           summary: "Applications with files that were moved aside: {{ $value }}. See `cairn apps`."
 
+      - alert: CairnAppChangedFiles
+        expr: max by (job) (cairn_apps_warnings{type="changed_files"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications whose files were changed during a stop: {{ $value }}. See `cairn apps`."
+
       - alert: CairnAppFragileQuorum
         expr: max by (job) (cairn_apps_warnings{type="fragile_quorum"}) > 0
         for: 5m
