@@ -107,7 +107,13 @@ tests:
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="settings_differ"}', values: 8x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="single_copy"}', values: 9x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="changed_files"}', values: 10x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="surplus_records"}', values: 10x6 }
     alert_rule_test:
+      - alertname: CairnAppSurplusRecords
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations: { summary: "Applications that may lack synced writes: 10. See `cairn apps`." }
       - { alertname: CairnAppNoVersion, eval_time: 4m, exp_alerts: [] }
       - alertname: CairnAppBypass
         eval_time: 0m

@@ -167,6 +167,12 @@ groups:
         annotations:
           summary: "Applications that continue with a single copy: {{ $value }}. See `cairn apps`."
 
+      - alert: CairnAppSurplusRecords
+        expr: max by (job) (cairn_apps_warnings{type="surplus_records"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Applications that may lack synced writes: {{ $value }}. See `cairn apps`."
+
       - alert: CairnAgentCannotSave
         # Nodes of 0.2.0 report only this. It also names the machine.
         expr: cairn_agents_overdue > 0

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_store::disk::{LogFiles, LogHeader};
 use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::level::Level;
 use cairn_store::node::Profile;
@@ -110,7 +109,7 @@ struct NodeParts {
     /// Local copies that belong to another cluster.
     foreign: Vec<CopyId>,
     /// The commit logs of the previous process.
-    logs: Vec<(LogFiles, LogHeader)>,
+    logs: commit_log::Scanned,
     /// Listeners of the service.
     services: Vec<Box<dyn Listener>>,
     /// Listener of the data plane.
@@ -153,7 +152,8 @@ impl Node {
         let foreign = tidy(&env, identity.cluster).await?;
 
         let cluster = identity.cluster;
-        let logs = env.on_disk(move |disk| commit_log::scan(disk, cluster)).await?;
+        let part_bytes = settings.limits.log_part_bytes;
+        let logs = env.on_disk(move |disk| commit_log::scan(disk, cluster, part_bytes)).await?;
         let machine = Machine::open(env.clone())?;
         let view = machine.watch();
         let applied = view.borrow().applied;

@@ -110,6 +110,18 @@ impl MemDisk {
         }
     }
 
+    /// Deletes the parts of each commit log that has a closure here, as an operator does after the warning
+    /// `surplus_records`.
+    pub fn remove_surplus_logs(&self) {
+        let files = &mut self.system.state().files;
+        let paths: Vec<String> = files.under("segments/").map(str::to_owned).collect();
+        for log in paths.iter().filter_map(|path| path.strip_suffix("closed")) {
+            for part in paths.iter().filter(|path| path.starts_with(log) && path.ends_with(".commits")) {
+                files.remove(part);
+            }
+        }
+    }
+
     /// Makes the n-th operation from now fail. Operations are creating a file, appending, syncing a file or
     /// directory, linking, renaming and unlinking.
     pub fn fail_after(&self, operations: u32, how: Failure) {

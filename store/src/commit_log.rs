@@ -6,13 +6,15 @@
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
-use crate::id::{CommitLogId, NodeId};
+use crate::id::{CommitLogId, NodeId, SegmentId};
 use crate::segment::{Epoch, Version};
 
 /// Maximum size of a record's patch file, in bytes.
 pub const RECORD_BYTES_MAX: u64 = 32 << 20;
 /// Maximum size of a log's files on one keeper, in bytes.
 pub const LOG_BYTES_MAX: u64 = 256 << 20;
+/// The unit in which those files are allocated, in bytes.
+pub const LOG_PART_BYTES: usize = 1 << 20;
 
 /// A log in the replicated state. It stays there after its close, until a version follows that is not one of its folds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,4 +47,18 @@ pub struct LogBase {
     pub digest: Digest,
     /// The last record that it contains.
     pub position: u64,
+}
+
+/// A node's note that it ends a log without knowing the last confirmed record: as a keeper that has restarted, or for a
+/// rollback. The replicated state soon forgets the log, so a keeper that returns later compares its records with this.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogClosure {
+    /// The log.
+    pub log: CommitLogId,
+    /// Its segment.
+    pub segment: SegmentId,
+    /// The last record that a version has received.
+    pub position: u64,
+    /// The log's keepers.
+    pub keepers: Vec<NodeId>,
 }

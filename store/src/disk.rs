@@ -73,7 +73,7 @@ use std::ops::Range;
 use rustix::fs::{Advice, fadvise};
 
 pub use aligned::AlignedBuffer;
-pub use commit_log::{FoundLog, LOG_RECORD_KIND, LogFiles, LogHeader, LogWriter, log_records};
+pub use commit_log::{FoundLog, LOG_RECORD_KIND, LogDamage, LogFiles, LogHeader, LogWriter, log_records};
 pub use direct::{DIRECT_BYTES_MIN, SequentialFile, direct_bytes};
 pub use fs_type::FsType;
 pub use holes::{Allocation, HOLES_MAX, Holes, InvalidHoles, Run, SPARSE_BYTES_MIN, looks_sparse, search_holes};

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use cairn_client_protocol::api::apps::{self, Alarm, AppState, Check, Mode, Takeover, TakeoverCause, Warning};
+use cairn_client_protocol::api::apps::{
+    self, Alarm, AppState, Check, Mode, Takeover, TakeoverCause, Unproven, Warning,
+};
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
@@ -96,8 +98,17 @@ impl<'a> App<'a> {
     }
 
     fn takeover_text(&self) -> Option<String> {
-        let Takeover { cause, length_ms, lost_ms } = self.takeover?;
+        let Takeover { cause, length_ms, lost_ms, unproven } = self.takeover?;
+        let why = unproven.map(|unproven| match unproven {
+            Unproven::RestartedKeepers => {
+                "the keepers of its commit log have restarted, and not all have shown their log"
+            }
+            Unproven::SurplusRecords => "a keeper of its commit log has records that no version has",
+            Unproven::Unrecorded => "that node no longer has the evidence",
+            Unproven::Other => "that node has no proof",
+        });
         let loss = match (lost_ms, cause) {
+            _ if why.is_some() => format!("; the loss is unknown, because {}", why?),
             (Some(0), _) => "; no synced write was lost".into(),
             (Some(lost), _) => format!("; up to about {} of writes were lost", rounded(lost)),
             (None, TakeoverCause::Expiry) => "; the loss is unknown".into(),

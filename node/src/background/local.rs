@@ -3,7 +3,7 @@
 //! - [`collect`]: the only code that deletes published copies, once they can never be referenced again;
 //! - `parents`: the unreferenced copies that the collector keeps for a later patch;
 //! - `last_copies`: the released copies that the collector keeps, because their versions have no other;
-//! - [`commit_logs`]: folds, closes and deletes the commit logs on this node;
+//! - [`commit_logs`]: folds, closes and deletes the commit logs on this node; `surplus`: keeps those with records that no version has;
 //! - [`journal`]: makes small copies durable, and later their files;
 //! - [`stacks`]: compacts patches, and checks the copies that share a damaged base;
 //! - [`scrub`]: verifies every copy periodically; [`space`]: measures free disk space;
@@ -22,3 +22,4 @@ pub mod repeats;
 pub mod scrub;
 pub mod space;
 pub mod stacks;
+mod surplus;

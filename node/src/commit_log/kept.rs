@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_client_protocol::api::Error;
 use cairn_store::commit_log::LogBase;
-use cairn_store::disk::{LogFiles, LogHeader, LogWriter};
+use cairn_store::disk::{LogDamage, LogFiles, LogHeader, LogWriter};
 use cairn_store::id::{CommitLogId, NodeId, SegmentId};
 use cairn_store::plan::commit_log::Seal;
 use tokio::sync::{Notify, watch};
@@ -21,6 +21,8 @@ pub struct KeptLog {
     pub wake: Notify,
     /// Locked while a thread writes its files.
     pub(super) writing: Arc<tokio::sync::Mutex<()>>,
+    /// The damage that the start has found. Such a log is never closed here.
+    pub(super) damage: Option<LogDamage>,
     is_recovered: bool,
     /// It changes only while `state` is locked.
     is_sealed: watch::Sender<bool>,
@@ -46,6 +48,8 @@ pub struct LogState {
     pub silent: Vec<NodeId>,
     /// Whether a member has chosen this keeper for the close, since its last attempt began.
     pub is_close_requested: bool,
+    /// The number of records beyond the end of the closed log. An operator must delete a log that has some.
+    pub surplus: u64,
 }
 
 impl KeptLog {
@@ -59,17 +63,23 @@ impl KeptLog {
             base,
             silent: Vec::new(),
             is_close_requested: false,
+            surplus: 0,
         };
         Self {
             id: last.log,
             segment: last.segment,
             wake: Notify::new(),
             writing: Arc::default(),
+            damage: None,
             is_recovered,
             is_sealed: watch::Sender::new(is_recovered),
             state: Mutex::new(state),
             failure: watch::Sender::default(),
         }
+    }
+
+    pub(super) fn with_damage(self, damage: Option<LogDamage>) -> Self {
+        Self { damage, ..self }
     }
 
     /// Locks the log's progress.

@@ -36,27 +36,44 @@ impl LoggedVersion {
     /// # Errors
     /// `NotFound` if an open log is not on this node, and `InvalidData` if the log or its base is damaged.
     pub fn open(disk: &Disk, found: &[FoundLog], state: &State, segment: SegmentId) -> io::Result<Option<Self>> {
-        let own =
-            found.iter().filter_map(|found| Some((found.files, found.last.filter(|last| last.segment == segment)?)));
+        let own = found.iter().filter_map(|found| Some((found, found.last.filter(|last| last.segment == segment)?)));
         let journalled = disk.journalled()?;
         let mut copies = state.head_of(segment).into_iter().flat_map(|head| head.durable());
         let has_head =
             copies.any(|copy| journalled.contains(&copy.id) || disk.has_bytes(copy.id).is_ok_and(|has| has));
         let newer = own.clone().filter(|(_, last)| is_needed(state, last, has_head));
-        let Some((files, last)) = newer.max_by_key(|(_, last)| last.base.version) else {
-            return match state.open_log(segment).filter(|log| own.clone().all(|(files, _)| files.log != log.id)) {
+        let Some((found, last)) = newer.max_by_key(|(_, last)| last.base.version) else {
+            return match state.open_log(segment).filter(|log| own.clone().all(|(found, _)| found.files.log != log.id))
+            {
                 Some(_) => Err(io::Error::new(ErrorKind::NotFound, "this node does not have that log")),
                 None => Ok(None),
             };
         };
-        let patch_file = disk.read_log(files, last.base.position + 1..=last.position)?;
+        Self::read(disk, found, last).map(Some)
+    }
+
+    /// Opens the bytes of the segment's newest log that has records beyond its closure, if there is one.
+    ///
+    /// # Errors
+    /// `InvalidData` if the log or its base is damaged.
+    pub fn open_surplus(disk: &Disk, found: &[FoundLog], segment: SegmentId) -> io::Result<Option<Self>> {
+        let closures = disk.find_log_closures()?;
+        let has_surplus = |last: &LogHeader| {
+            last.segment == segment && closures.iter().any(|it| it.log == last.log && it.position < last.position)
+        };
+        let logs = found.iter().filter_map(|found| Some((found, found.last.filter(has_surplus)?)));
+        logs.max_by_key(|(_, last)| last.base.version).map(|(found, last)| Self::read(disk, found, last)).transpose()
+    }
+
+    fn read(disk: &Disk, found: &FoundLog, last: LogHeader) -> io::Result<Self> {
+        let patch_file = disk.read_log(found.files, last.base.position + 1..=last.position)?;
         let (patch, mut offset) = read_patch_file(&patch_file)?;
         let mut offsets = Vec::new();
         for edit in patch.edits() {
             offsets.push(offset);
             offset += if edit.is_hole { 0 } else { edit.length() };
         }
-        Ok(Some(Self { base: open_base(disk, &last)?, patch_file, patch, offsets, last }))
+        Ok(Self { base: open_base(disk, &last)?, patch_file, patch, offsets, last })
     }
 
     /// Stores the bytes as a copy on `node`, and makes them the next version in `state`.

@@ -172,13 +172,17 @@ impl Logs {
     }
 
     async fn seal_at(&self, node: NodeId, log: CommitLogId) -> Result<(NodeId, Seal), String> {
-        let seal = if node == self.cluster.me() {
-            self.seal_here(log)
-        } else {
-            let ask = |peer: PeerClient| async move { peer.seal_log(context(), log).await };
-            self.cluster.links.ask(node, ASK_TIMEOUT, ask).await.map_err(|_| self.blame(node, "no reply"))?
-        };
-        Ok((node, seal.ok_or_else(|| self.blame(node, "its log is missing"))?))
+        let seal = self.request_seal(node, log).await.ok_or_else(|| self.blame(node, "no reply"))?;
+        Ok((node, seal.ok_or_else(|| self.blame(node, "its log is damaged or missing"))?))
+    }
+
+    /// Returns a keeper's reply to [`Logs::seal_here`], if it replies.
+    pub(super) async fn request_seal(&self, node: NodeId, log: CommitLogId) -> Option<Option<Seal>> {
+        if node == self.cluster.me() {
+            return Some(self.seal_here(log));
+        }
+        let ask = |peer: PeerClient| async move { peer.seal_log(context(), log).await };
+        self.cluster.links.ask(node, ASK_TIMEOUT, ask).await.ok()
     }
 
     /// Keeps a keeper closing the log. Returns the reason for its failure.

@@ -60,9 +60,11 @@ impl Agents {
         seen.statuses = Some(statuses);
     }
 
-    /// Returns the status of each agent, as other members receive it.
-    pub fn to_json(&self) -> Vec<String> {
-        self.lock().statuses.iter().flat_map(BTreeMap::values).filter_map(|agent| agent.to_json().ok()).collect()
+    /// Returns the status of each agent, as other members receive it. `amend` adds this node's own knowledge.
+    pub fn to_json(&self, amend: impl Fn(&mut AgentStatus)) -> Vec<String> {
+        let mut agents: Vec<_> = self.lock().statuses.iter().flat_map(BTreeMap::values).cloned().collect();
+        agents.iter_mut().for_each(amend);
+        agents.iter().filter_map(|agent| agent.to_json().ok()).collect()
     }
 
     /// Returns whether an agent for `name` is running, as the owner or as a standby.
@@ -141,7 +143,10 @@ mod tests {
     fn files_that_were_moved_aside_are_reported_but_are_no_agent() {
         let (agents, name) = (Agents::default(), "app".parse::<Name>().unwrap());
         agents.replace(statuses([AgentStatus::of_files(name.clone(), "/a".as_ref())]));
-        assert_eq!((agents.to_json().len(), agents.runs(&name), agents.totals(WallTime(0)).running), (1, false, 0));
+        assert_eq!(
+            (agents.to_json(|_| {}).len(), agents.runs(&name), agents.totals(WallTime(0)).running),
+            (1, false, 0)
+        );
     }
 
     #[test]

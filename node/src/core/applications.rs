@@ -12,6 +12,7 @@ use cairn_store::segment::Version;
 use cairn_store::time::WallTime;
 use uuid::Uuid;
 
+use crate::commit_log::{ClosureReport, Surplus};
 use crate::raft::rpc::MemberStatus;
 use crate::support::together::Together;
 
@@ -75,6 +76,8 @@ pub(crate) struct MemberReport {
     pub(crate) agents: Vec<AgentStatus>,
     /// The path of each name's files that were moved aside. They matter also without a working agent.
     pub(crate) moved_aside: BTreeMap<Name, String>,
+    /// The records of commit logs that only this member has.
+    pub(crate) surplus: BTreeMap<SegmentId, Surplus>,
 }
 
 impl MemberReport {
@@ -90,6 +93,7 @@ impl MemberReport {
             release: status.release.chars().filter(char::is_ascii_graphic).take(RELEASE_CHARS_MAX).collect(),
             free_bytes: status.free_bytes,
             moved_aside: agents.iter().filter_map(moved_aside).collect(),
+            surplus: ClosureReport::all_in(status).filter_map(|it| Some((it.closure.segment, it.surplus?))).collect(),
             agents: agents.into_iter().filter(|agent| !agent.is_stale(status.clock)).collect(),
         }
     }

@@ -107,7 +107,7 @@ pub trait Peer {
     /// To the writer of a commit log: starts a fold, and returns the last confirmed record. `None` if the log is sealed
     /// or missing. Since level 5.
     async fn fold_log(log: CommitLogId) -> Option<u64>;
-    /// To a keeper: seals a commit log. `None` if the log is missing. Since level 5.
+    /// To a keeper: seals a commit log. `None` if the log is damaged or missing. Since level 5.
     async fn seal_log(log: CommitLogId) -> Option<Seal>;
     /// To a keeper: starts or continues to close a commit log, and waits briefly for a failure. Since level 5.
     async fn close_log(log: CommitLogId) -> Result<(), cairn_client_protocol::api::Error>;
@@ -122,7 +122,8 @@ pub struct MemberStatus {
     pub free_bytes: Option<u64>,
     /// Its wall clock, which its agents share.
     pub clock: WallTime,
-    /// The JSON of each status file, to which a later release can add keys.
+    /// The JSON of each status file, to which a later release can add keys. The node's `ClosureReport`s follow, which
+    /// earlier releases drop as invalid statuses.
     pub agents: Vec<String>,
 }
 

@@ -167,11 +167,14 @@ async fn gather(core: &Core) -> Vec<(NodeId, (MemberStatus, Option<Uuid>))> {
 }
 
 pub(super) fn own_status(core: &Core) -> MemberStatus {
+    let state = core.now().state;
+    let mut agents = core.agents.to_json(|status| core.logs.qualify(&state, status));
+    agents.extend(core.logs.closure_reports());
     MemberStatus {
         release: env!("CARGO_PKG_VERSION").into(),
         free_bytes: core.storage.space.seen().free,
         clock: core.env.clock.wall(),
-        agents: core.agents.to_json(),
+        agents,
     }
 }
 

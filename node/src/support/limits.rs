@@ -115,7 +115,7 @@ impl Default for Limits {
             busy_commits: 32,
             gap_per_non_voter: Duration::from_millis(5),
             large_bytes: 8 << 20,
-            log_part_bytes: 1 << 20,
+            log_part_bytes: cairn_store::commit_log::LOG_PART_BYTES,
             uses_patches: true,
             reserve: 64 << 20,
             metadata: 1 << 30,

@@ -213,6 +213,8 @@ async fn check_orphans(desk: &Rc<Desk>) -> anyhow::Result<()> {
             living(desk).for_each(|machine| machine.skew.jump(COMMIT_WINDOW * 3));
             jump = Instant::now() + JUMP_EVERY;
         }
+        // Such a log keeps its base until an operator removes it.
+        living(desk).for_each(|machine| machine.disk.remove_surplus_logs());
         let wrong = orphans(desk)?;
         match wrong.first() {
             None => break,

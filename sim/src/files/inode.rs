@@ -22,6 +22,8 @@ pub(super) struct Contents {
     durable: usize,
     /// Length at the last successful fsync. It exceeds the prefix only after a failed one.
     synced: usize,
+    /// Length of the durable prefix before an overwrite. No crash makes the file shorter.
+    length_min: usize,
     /// The bytes whose fsync has failed. The kernel then marks their pages clean, so no later fsync makes them durable.
     dropped: Vec<Range<usize>>,
     /// Preallocated space, in bytes.
@@ -154,6 +156,7 @@ impl File {
             contents.bytes.resize(end, 0);
         }
         contents.bytes.get_mut(offset..end).unwrap_or_default().copy_from_slice(bytes);
+        contents.length_min = contents.length_min.max(contents.durable);
         contents.durable = contents.durable.min(offset);
         contents.synced = contents.synced.min(offset);
     }
@@ -198,7 +201,9 @@ impl File {
             1 => Fate::Whole,
             _ => contents.tear(rng),
         };
-        contents.durable = contents.bytes.len();
+        contents.durable = contents.bytes.len().max(contents.length_min);
+        let length = contents.durable;
+        contents.bytes.resize(length, 0);
         fate
     }
 

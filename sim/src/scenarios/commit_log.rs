@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::disk::Failure;
+use crate::files::File;
 use crate::world::Machine;
 
 const NAME: &str = "job/state";
@@ -29,6 +30,8 @@ const CALM_MS_MAX: u64 = 3_500;
 const OPERATIONS_MAX: u64 = 30;
 /// Time in which a keeper notices that it can delete a log.
 const DELETION_TIME: Duration = Duration::from_secs(3);
+/// Time in which restarted nodes elect a leader, and try to close a log.
+const LATE_RETURN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
@@ -42,6 +45,8 @@ enum Trouble {
     SilentKeeper,
     /// All machines lose power, and the last records of two keepers rot.
     RottenEnds,
+    /// All machines lose power. The writer returns late, and the only other log has been cut off.
+    ShortenedLog,
     /// The closing version gets only one copy, whose machine then fails.
     LostCloser,
 }
@@ -67,6 +72,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         Trouble::LostFiles,
         Trouble::SilentKeeper,
         Trouble::RottenEnds,
+        Trouble::ShortenedLog,
         Trouble::LostCloser,
     ] {
         let round = Round::begin(&cluster, owner).await?;
@@ -78,7 +84,11 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     }
     cluster.forget(&NAME.parse()?, None);
     cluster.save(&owner, NAME, b"last").await?;
-    let are_deleted = || cluster.machines().iter().all(|machine| parts_on(machine).is_empty());
+    let are_deleted = || {
+        // A power failure can bring back removed files, whose last record the closed log lacks.
+        cluster.machines().iter().for_each(|machine| machine.disk.remove_surplus_logs());
+        cluster.machines().iter().all(|machine| parts_on(machine).is_empty())
+    };
     cluster.until("the logs are deleted", || are_deleted().then_some(())).await
 }
 
@@ -179,6 +189,7 @@ impl<'a> Round<'a> {
                 self.cut_power(1, remove_logs).await?;
             }
             Trouble::RottenEnds => self.cut_power(cluster.rng.index(self.keepers.len()), rot_last_record).await?,
+            Trouble::ShortenedLog => self.shorten_log(writer).await?,
             Trouble::LostCloser => self.lose_closer(writer).await?,
         }
         Ok(())
@@ -194,6 +205,28 @@ impl<'a> Round<'a> {
         self.cluster.heal().await;
         self.cluster.start(&all).await;
         self.cluster.ready().await
+    }
+
+    async fn shorten_log(&self, writer: &Machine) -> anyhow::Result<()> {
+        let cluster = self.cluster;
+        let mut all: Vec<&str> = cluster.machines().iter().map(|machine| machine.name.as_str()).collect();
+        cluster.crash(&all).await;
+        let (path, file, offset) = last_record(self.keeper(1)?)?;
+        let start = file.with(|part| part.iter().copied().take(offset).collect::<Vec<u8>>());
+        self.keeper(1)?.disk.with_files(|files| {
+            files.remove(&path);
+            let shortened = files.create(&path, 0)?;
+            files.append(&shortened, &start)?;
+            shortened.sync();
+            files.sync_folder("segments");
+            anyhow::Ok(())
+        })?;
+        remove_logs(self.keeper(2)?)?;
+        all.retain(|name| *name != writer.name);
+        cluster.start(&all).await;
+        sleep(LATE_RETURN).await;
+        cluster.start(&[&writer.name]).await;
+        cluster.ready().await
     }
 
     async fn lose_closer(&self, writer: &Machine) -> anyhow::Result<()> {
@@ -230,6 +263,12 @@ fn remove_logs(machine: &Machine) -> anyhow::Result<()> {
 }
 
 fn rot_last_record(machine: &Machine) -> anyhow::Result<()> {
+    let (_, file, offset) = last_record(machine)?;
+    Ok(file.flip(offset)?)
+}
+
+/// Returns the path and the file of the part with a machine's last record, and the offset of its patch.
+fn last_record(machine: &Machine) -> anyhow::Result<(String, File, usize)> {
     let mut records = Vec::new();
     for path in parts_on(machine) {
         let log: CommitLogId = path.split(['/', '.']).nth(1).context("a part has no name")?.parse()?;
@@ -238,12 +277,13 @@ fn rot_last_record(machine: &Machine) -> anyhow::Result<()> {
             for (header, patch) in log_records(log, part) {
                 records.push((
                     (header.base.version, header.position),
+                    path.clone(),
                     file.clone(),
                     patch.as_ptr().addr() - part.as_ptr().addr(),
                 ));
             }
         });
     }
-    let (_, file, offset) = records.into_iter().max_by_key(|(order, ..)| *order).context("the log is empty")?;
-    Ok(file.flip(offset)?)
+    let (_, path, file, offset) = records.into_iter().max_by_key(|(order, ..)| *order).context("the log is empty")?;
+    Ok((path, file, offset))
 }

@@ -71,7 +71,9 @@ impl Ownership {
         Some(Takeover {
             cause,
             length_ms: millis(since, started_at),
-            lost_ms: if self.is_synced { Some(0) } else { lost_ms },
+            // Zero stands for `--sync`. The node passes it on only if it has the proof.
+            lost_ms: if self.is_synced { Some(0) } else { lost_ms.map(|lost| lost.max(1)) },
+            unproven: None,
         })
     }
 }

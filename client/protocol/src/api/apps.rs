@@ -100,8 +100,26 @@ pub struct Takeover {
     pub cause: TakeoverCause,
     /// Time from the former owner's last renewal, or from its release, to the start of the command.
     pub length_ms: u64,
-    /// Estimate of the longest time whose writes are lost. It is 0 under `--sync`, and `None` if unknown.
+    /// Estimate of the longest time whose writes are lost. It is 0 if no synced write was lost, and `None` if unknown.
     pub lost_ms: Option<u64>,
+    /// The reason why the loss is unknown under `--sync`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unproven: Option<Unproven>,
+}
+
+/// The reason why a takeover under `--sync` is not known to have every synced write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unproven {
+    /// No keeper of the commit log has stayed up, and not all of them have shown an intact log.
+    RestartedKeepers,
+    /// A keeper has more records than the closed log.
+    SurplusRecords,
+    /// The owner's node has no record of the takeover, for example after its restart.
+    Unrecorded,
+    /// A reason of a later release.
+    #[serde(other)]
+    Other,
 }
 
 /// The way in which an ownership has ended.
@@ -329,6 +347,8 @@ pub enum WarningKind {
     SingleCopy,
     /// Files that were changed during a stop have replaced the newest version.
     ChangedFiles,
+    /// A keeper has records of a commit log that no version has.
+    SurplusRecords,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -336,7 +356,8 @@ pub enum WarningKind {
 
 impl WarningKind {
     /// The kinds that this release raises, the most urgent first.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
+        Self::SurplusRecords,
         Self::Bypass,
         Self::Unfenced,
         Self::SingleCopy,
@@ -362,6 +383,7 @@ impl WarningKind {
             Self::SingleCopy => "single_copy",
             Self::UnsavedVolume => "unsaved_volume",
             Self::SettingsDiffer => "settings_differ",
+            Self::SurplusRecords => "surplus_records",
             Self::Other => "other",
         }
     }

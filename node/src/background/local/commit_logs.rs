@@ -7,6 +7,7 @@ use std::time::Duration;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_store::meta::keepers;
 
+use super::surplus::{EndSearch, delete_closures};
 use crate::commit_log::KeptLog;
 use crate::core::Core;
 use crate::service::save::fold::fold;
@@ -21,6 +22,7 @@ const CLOSE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duratio
 
 /// Starts the task of each log, until the node stops.
 pub async fn tend_logs(core: Arc<Core>) {
+    core.env.spawn(delete_closures(core.clone()));
     while !core.stop.is_set() {
         for log in core.logs.until_new().await {
             core.env.spawn(tend(core.clone(), log));
@@ -40,16 +42,20 @@ async fn tend(core: Arc<Core>, log: Arc<KeptLog>) {
 }
 
 async fn fold_until_deleted(core: &Arc<Core>, log: &KeptLog) {
+    let mut end = EndSearch::default();
     loop {
         let begun = core.env.clock.now();
         let base = log.state().base.0.version;
-        if keepers::may_delete(&core.now().state, log.segment, log.id, base) {
+        let state = core.now().state;
+        end.observe(&state, log);
+        if keepers::may_delete(&state, log.segment, log.id, base) && Box::pin(end.allows_deletion(core, log)).await {
             match core.logs.delete(log).await {
                 Ok(()) => return,
                 Err(error) => drop(core.storage.refuse_io(&error)),
             }
         }
         let has_folded = fold_if_due(core, log).await;
+        end.observe(&core.now().state, log);
         advance_base(core, log).await;
         let left = |interval: Duration| (begun + interval).saturating_sub(core.env.clock.now());
         if has_folded {

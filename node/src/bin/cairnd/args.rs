@@ -215,6 +215,9 @@ pub(crate) struct ExportArgs {
     /// Version to write. Default: the newest that the node has.
     #[arg(long, value_name = "N")]
     pub(crate) version: Option<u64>,
+    /// Write the state as of the last record of a commit log that the warning surplus_records names.
+    #[arg(long, conflicts_with_all = ["object", "version"])]
+    pub(crate) surplus: bool,
     /// File to create.
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) out: PathBuf,

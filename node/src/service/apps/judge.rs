@@ -93,6 +93,10 @@ impl Judge<'_> {
                 agents.entry(&segment.name).or_default();
             }
         }
+        let with_surplus = self.reports.values().flat_map(|report| report.surplus.keys());
+        for segment in with_surplus.filter_map(|id| self.state.segments.get(id)) {
+            agents.entry(&segment.name).or_default();
+        }
         let active = records
             .iter()
             .filter(|(_, record)| !record.is_stopped || !record.agents.is_empty() || record.fell_back.is_some());

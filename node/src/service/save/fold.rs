@@ -51,6 +51,9 @@ pub(crate) async fn fold(core: &Arc<Core>, log: &KeptLog, closes: bool) -> Resul
     if !closes && position <= head.position {
         return Ok(());
     }
+    if closes && log.seal().is_recovered {
+        core.logs.note_end(log.segment, known, position).await;
+    }
     if position == head.position && has_head && known.is_open {
         return propose(core, LogCommand::Close { segment: log.segment, log: log.id, position }).await.map(drop);
     }

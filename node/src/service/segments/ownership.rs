@@ -28,7 +28,9 @@ impl Service {
             self.close_log_of(&request.name, deadline).await?;
             reply = self.propose_claim(&request, deadline).await?;
         }
-        self.claimed(&request, reply)
+        let claimed = self.claimed(&request, reply)?;
+        self.core.logs.record_claim(&request.name, claimed.epoch);
+        Ok(claimed)
     }
 
     /// Closes the commit log for which a command was rejected (R25).

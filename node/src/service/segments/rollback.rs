@@ -116,7 +116,12 @@ impl Service {
         };
         match self.core.logs.close_if_possible(segment, self.deadline(*wait)).await? {
             Some(error) if order.is_some() => return Err(error),
-            Some(error) => tracing::warn!(%name, %error, "a rollback abandons a commit log"),
+            Some(error) => {
+                tracing::warn!(%name, %error, "a rollback abandons a commit log");
+                if let Some(log) = self.core.now().state.open_log(segment) {
+                    self.core.logs.note_end(segment, log, log.position).await;
+                }
+            }
             None => {}
         }
         Ok(self.core.now().state)

@@ -1,12 +1,12 @@
 //! Reads commit logs. A missing or damaged record is an error, and never the end of a log (R25).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 
 use super::format::decode_header;
-use super::{LogFiles, LogHeader, PART, PARTS_MAX, log_records};
+use super::{LOG_RECORD_KIND, LogFiles, LogHeader, PART, PARTS_MAX, log_records};
 use crate::commit_log::LOG_BYTES_MAX;
 use crate::disk::layout::at;
 use crate::disk::{Disk, decode_patch_file, encode_patch_file, is_unreadable};
@@ -20,11 +20,29 @@ pub struct FoundLog {
     pub files: LogFiles,
     /// Its last intact record. `None` if that is unknown, because a part is missing or unreadable.
     pub last: Option<LogHeader>,
+    /// The evidence that it has lost records. `last` may then be too early.
+    pub damage: Option<LogDamage>,
+}
+
+/// A change of a log's files that no power failure can cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogDamage {
+    /// A part that had been allocated in full has another size.
+    #[error("part {number} of the commit log was cut off at {bytes} bytes")]
+    Truncated {
+        /// The number of the part.
+        number: usize,
+        /// Its size.
+        bytes: usize,
+    },
+    /// This record lies between the base and the last record, and is not intact.
+    #[error("record {0} of the commit log is missing or damaged")]
+    Gap(u64),
 }
 
 impl Disk {
-    /// Finds and reads all logs. There must be no writer.
-    pub fn find_logs(&self) -> io::Result<Vec<FoundLog>> {
+    /// Finds and reads all logs, whose parts were allocated in units of `part_bytes`. There must be no writer.
+    pub fn find_logs(&self, part_bytes: usize) -> io::Result<Vec<FoundLog>> {
         let folder = self.segments();
         let mut counts = BTreeMap::new();
         for name in self.files.list(&folder).map_err(at(&folder))? {
@@ -35,22 +53,35 @@ impl Disk {
         }
         let found = counts.into_iter().map(|(log, parts)| {
             let files = LogFiles { log, parts };
-            match self.last_record(files) {
-                Err(error) if error.kind() == ErrorKind::InvalidData => Ok(FoundLog { files, last: None }),
-                last => Ok(FoundLog { files, last: last? }),
+            match self.examine_log(files, part_bytes) {
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    Ok(FoundLog { files, last: None, damage: None })
+                }
+                found => found,
             }
         });
         found.collect()
     }
 
-    fn last_record(&self, LogFiles { log, parts }: LogFiles) -> io::Result<Option<LogHeader>> {
+    fn examine_log(&self, files: LogFiles, part_bytes: usize) -> io::Result<FoundLog> {
+        let LogFiles { log, parts } = files;
         let mut last = None;
+        let mut truncated = None;
+        let mut positions = BTreeSet::new();
         for number in 0..parts {
             let part = self.read_log_part(log, number, LOG_BYTES_MAX)?;
-            let headers = log_records(log, &part).into_iter().map(|(header, _)| header);
-            last = headers.chain(last).max_by_key(|header| header.position);
+            let headers: Vec<LogHeader> = log_records(log, &part).into_iter().map(|(header, _)| header).collect();
+            // A power failure can interrupt only the allocation of the newest part, before its first record.
+            let was_allocated = number + 1 < parts || !headers.is_empty() || part.starts_with(&LOG_RECORD_KIND.tag);
+            if was_allocated && (part.is_empty() || !part.len().is_multiple_of(part_bytes)) {
+                truncated.get_or_insert(LogDamage::Truncated { number, bytes: part.len() });
+            }
+            positions.extend(headers.iter().map(|header| header.position));
+            last = headers.into_iter().chain(last).max_by_key(|header| header.position);
         }
-        Ok(last)
+        let mut needed = last.iter().flat_map(|last| last.base.position + 1..=last.position);
+        let gap = needed.find(|position| !positions.contains(position)).map(LogDamage::Gap);
+        Ok(FoundLog { files, last, damage: truncated.or(gap) })
     }
 
     /// Returns the patch file that has the effect of these records, of which there is at least one. A writer may append
@@ -63,7 +94,7 @@ impl Disk {
         let records: BTreeMap<u64, &[u8]> =
             records.map(|(header, patch_file)| (header.position, patch_file)).collect();
         let patches = positions.map(|position| {
-            let missing = || damaged(format!("record {position} of the commit log is missing or damaged"));
+            let missing = || damaged(LogDamage::Gap(position));
             decode_patch_file(records.get(&position).ok_or_else(missing)?)
         });
         let patches: Vec<_> = patches.collect::<io::Result<_>>()?;

@@ -1,5 +1,7 @@
 //! A program that syncs without a rest, so that its newest records are only in a commit log.
 
+mod damage;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;

@@ -10,8 +10,11 @@ use cairn_node::commit_log::offline::LoggedVersion;
 use cairn_node::fsck::newest_state;
 use cairn_node::storage::reading::Reading;
 use cairn_node::storage::tars::{VerifiedCopy, is_image, write_tar};
+use cairn_store::commit_log::LOG_PART_BYTES;
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, Digest, TableBuilder, block_len};
-use cairn_store::disk::{Allocation, CopyInfo, Disk, Found, ReadAt, SequentialFile, SmallCopy, open_object};
+use cairn_store::disk::{
+    Allocation, CopyInfo, Disk, Found, FoundLog, ReadAt, SequentialFile, SmallCopy, open_object,
+};
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
@@ -35,7 +38,18 @@ pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<u8, Failure> {
             .exit(CONFLICT)
             .hint("choose another --out"));
     }
-    let (what, version, written) = if let (Some(name), Some(dir)) = (&args.name, &args.dir) {
+    let (what, version, written) = if let (Some(name), Some(dir), true) = (&args.name, &args.dir, args.surplus) {
+        let folder = Folder::to_read(dir)?;
+        let segment = find(&folder.disk, name, None)?.0.segment;
+        let opened = logs_of(&folder.disk, segment)
+            .and_then(|found| LoggedVersion::open_surplus(&folder.disk, &found, segment));
+        let opened = opened.transpose().ok_or_else(|| {
+            Failure::new(format!("this node has no surplus records of {name}"))
+                .exit(NOT_FOUND)
+                .hint("run the export on the node that `cairn cluster health` names")
+        })?;
+        (format!("the commit log of {name}"), None, opened.and_then(|logged| write(&logged, args)))
+    } else if let (Some(name), Some(dir)) = (&args.name, &args.dir) {
         let folder = Folder::to_read(dir)?;
         let (CopyInfo { segment, version, copy, .. }, journalled) =
             find(&folder.disk, name, args.version.map(Version))?;
@@ -70,10 +84,20 @@ pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<u8, Failure> {
     Ok(0)
 }
 
+/// Returns this node's commit logs, and warns of the damaged ones of `segment`.
+fn logs_of(disk: &Disk, segment: SegmentId) -> io::Result<Vec<FoundLog>> {
+    let found = disk.find_logs(LOG_PART_BYTES)?;
+    let own = found.iter().filter(|log| log.last.is_some_and(|last| last.segment == segment));
+    for damage in own.filter_map(|log| log.damage) {
+        output::note(&format!("warning: {damage}, so another node may have newer writes"));
+    }
+    Ok(found)
+}
+
 /// Returns the version that a commit log on this node would become, if that is newer than the node's copies.
 fn find_logged(disk: &Disk, segment: SegmentId) -> Option<(Version, LoggedVersion)> {
     let open = || {
-        let found = disk.find_logs()?;
+        let found = logs_of(disk, segment)?;
         if found.iter().all(|log| log.last.is_some_and(|last| last.segment != segment)) {
             return Ok(None);
         }

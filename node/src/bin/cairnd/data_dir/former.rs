@@ -19,6 +19,7 @@ use cairn_node::commit_log::offline::LoggedVersion;
 use cairn_node::env::Clock;
 use cairn_node::env::real::SystemClock;
 use cairn_node::fsck::{Finding, newest_state};
+use cairn_store::commit_log::LOG_PART_BYTES;
 use cairn_store::disk::{FORMER, Found};
 use cairn_store::id::{ClusterId, CopyId};
 use cairn_store::meta::{Backup, Phase, State};
@@ -153,24 +154,25 @@ impl Former {
     /// here or is damaged. With `is_dry_run`, changes nothing.
     pub(crate) fn fold_logs(&self, state: &mut State, is_dry_run: bool) -> Result<Vec<String>, Failure> {
         let disk = &self.folder.disk;
-        let found = disk.find_logs()?;
+        let found = disk.find_logs(LOG_PART_BYTES)?;
         let mut warnings = Vec::new();
         let own = found.iter().filter_map(|log| Some(log.last?.segment));
         for segment in own.chain(state.logs.keys().copied()).collect::<BTreeSet<_>>() {
             let keepers =
                 state.logs.get(&segment).map_or_else(|| vec![self.identity.node], |log| log.keepers.clone());
+            let open = state.open_log(segment).map(|log| log.id);
             let folded = LoggedVersion::open(disk, &found, state, segment).and_then(|version| {
-                match version.filter(|_| !is_dry_run) {
-                    Some(version) => version.commit(
-                        disk,
-                        state,
-                        self.identity.node,
-                        CopyId(new_id().0),
-                        SystemClock::default().wall(),
-                    ),
-                    None => Ok(()),
+                let Some(version) = version else { return Ok(()) };
+                if !is_dry_run {
+                    let now = SystemClock::default().wall();
+                    version.commit(disk, state, self.identity.node, CopyId(new_id().0), now)?;
                 }
+                Ok(())
             });
+            // The intact records of a shortened log are folded, but are not known to be all.
+            let damage = found.iter().find(|log| open == Some(log.files.log)).and_then(|log| log.damage);
+            let folded =
+                folded.and(damage.map_or(Ok(()), |damage| Err(io::Error::new(ErrorKind::InvalidData, damage))));
             let (Err(error), Some(segment)) = (folded, state.segments.get(&segment)) else { continue };
             let name = &segment.name;
             if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
@@ -220,7 +222,7 @@ impl Former {
                 relocate(&from, &free.ok_or(ErrorKind::AlreadyExists)?)?;
             }
             let disk = &self.folder.disk;
-            let logs = disk.find_logs()?.into_iter().map(|found| found.files);
+            let logs = disk.find_logs(LOG_PART_BYTES)?.into_iter().map(|found| found.files);
             for part in logs
                 .flat_map(|files| (0..files.parts).map(move |number| disk.log_part(files.log, number)))
                 .filter(|part| part.exists())

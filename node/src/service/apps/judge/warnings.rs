@@ -6,6 +6,7 @@ use cairn_store::level::Level;
 use cairn_store::safety::Cause;
 
 use super::Case;
+use crate::commit_log::Surplus;
 use crate::core::applications::Gaps;
 
 /// Maximum number of machines that one warning names.
@@ -14,6 +15,7 @@ const PLACES_MAX: usize = 4;
 /// Returns the warnings, the most urgent first.
 pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
     let all = [
+        surplus_records(case),
         bypass(case, app),
         unfenced(case, app),
         single_copy(case),
@@ -26,6 +28,23 @@ pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
         settings_differ(case),
     ];
     all.into_iter().flatten().collect()
+}
+
+/// The last report of a keeper counts at any age, because the export needs that node stopped.
+fn surplus_records(case: &Case<'_>) -> Option<Warning> {
+    let segment = case.segment?.id;
+    let kept = case.judge.reports.iter().filter_map(|(node, report)| Some((*node, report.surplus.get(&segment)?)));
+    let (node, Surplus { records, dir, files }) = kept.max_by_key(|(_, surplus)| surplus.records)?;
+    let (name, node) = (case.name, case.judge.state.name_of(node)?);
+    // One record can be the fsync that was in progress.
+    let finding = match records {
+        1 => format!("may lack a synced write: its commit log on {node} has one more record"),
+        _ => format!("lacks synced writes: its commit log on {node} has {records} more records"),
+    };
+    let message = format!(
+        "{name} {finding}; stop that node, run `cairnd export {name} --dir {dir} --surplus --out FILE`, then remove {files}"
+    );
+    Some(Warning { kind: WarningKind::SurplusRecords, message, fails_health: true })
 }
 
 fn bypass(case: &Case<'_>, app: &App) -> Option<Warning> {
