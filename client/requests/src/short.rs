@@ -66,13 +66,19 @@ impl Client {
 
     /// Returns the details of one segment.
     pub async fn show(&self, name: &Name) -> Result<SegmentDetail, Error> {
-        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: false }).await
+        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: false, must_be_newest: false }).await
+    }
+
+    /// Works like [`Client::show`] for a caller that acts on the head. Fails if the head may lack a returned fsync.
+    #[doc(hidden)]
+    pub async fn show_newest(&self, name: &Name) -> Result<SegmentDetail, Error> {
+        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: false, must_be_newest: true }).await
     }
 
     /// Works like [`Client::show`] for a caller that polls. The head may lack the last second of a commit log.
     #[doc(hidden)]
     pub async fn show_lagging(&self, name: &Name) -> Result<SegmentDetail, Error> {
-        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: true }).await
+        self.send(&ShowSegment { name: name.clone(), wait: self.wait(), may_lag: true, must_be_newest: false }).await
     }
 
     /// Removes a segment or one of its versions.

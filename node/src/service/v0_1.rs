@@ -54,7 +54,7 @@ impl Cairn for Service {
     }
 
     async fn show(self, _: Context, name: Name, wait: Duration) -> Result<SegmentDetail, Error> {
-        let mut shown = ShowSegment { name, wait, may_lag: false }.handle(&self).await?;
+        let mut shown = ShowSegment { name, wait, may_lag: false, must_be_newest: false }.handle(&self).await?;
         self.describe_as_tar(&mut shown.summary);
         for version in shown.versions.iter_mut().filter(|_| shown.summary.kind == Kind::Tree) {
             let tar = self.core.storage.tars.describe(&shown.summary.name, version.digest);

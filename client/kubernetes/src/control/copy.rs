@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::file::Base;
 use cairn_client_protocol::api::history::TakeOptions;
-use cairn_client_protocol::api::{Error, NodeState, VersionDetail};
+use cairn_client_protocol::api::{Code, Error, NodeState, VersionDetail};
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{self, InMemory, SaveOptions};
 use cairn_client_terminal::report::Report;
@@ -128,7 +128,11 @@ async fn may_have_unsaved_files(cairn: &Client, name: &Name) -> Result<bool, Err
 
 async fn copy_newest(context: &Context<'_>, name: Name, options: SaveOptions<()>) -> Result<(), Report> {
     let members = context.members().await?;
-    let newest = context.find(&name).await?.and_then(|mut it| Some((it.summary.kind, it.versions.pop()?)));
+    let shown = match context.cairn.show_newest(&name).await {
+        Err(error) if error.code == Code::NotFound => None,
+        shown => Some(shown?),
+    };
+    let newest = shown.and_then(|mut it| Some((it.summary.kind, it.versions.pop()?)));
     let Some((kind, VersionDetail { version, size, digest, holders, .. })) = newest else {
         return Err(Report::invalid(format!("the source {name} has no version"), "choose one that `cairn ls` shows"));
     };

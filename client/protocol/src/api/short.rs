@@ -22,6 +22,9 @@ pub struct ShowSegment {
     /// Whether the head may lack the last second of a commit log. The node then starts no fold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_lag: bool,
+    /// Fail if no keeper can deliver the commit log, instead of showing the head without it. Release 0.4.0 ignores this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_be_newest: bool,
 }
 
 /// A request to remove a segment whose newest version has a known content. It is no field of

@@ -23,7 +23,7 @@ pub(super) async fn claim_for(
     retry: &Retry,
 ) -> Result<Option<Error>, Failure> {
     let limit = || client.share().min(retry.left());
-    let show = ShowSegment { name: save.name.clone(), wait: client.wait(), may_lag: true };
+    let show = ShowSegment { name: save.name.clone(), wait: client.wait(), may_lag: true, must_be_newest: false };
     let mut conflict = None;
     for _ in 0..CLAIMS_MAX {
         let segment = match client.ask(session, limit(), &show).await {

@@ -147,7 +147,9 @@ async fn segments(State(shared): State<HttpState>, RawQuery(query): RawQuery) ->
 async fn segment(State(shared): State<HttpState>, Path(name): Path<String>) -> Reply {
     check_names(&shared)?;
     let (service, name) = (shared.service(), name.parse::<Name>().map_err(invalid)?);
-    let detail = service.show_segment(ShowSegment { name: name.clone(), wait: WAIT, may_lag: true }).await?;
+    let detail = service
+        .show_segment(ShowSegment { name: name.clone(), wait: WAIT, may_lag: true, must_be_newest: false })
+        .await?;
     let _alone = shared.browsing.lock().await;
     let steered =
         service.steering_within(ShowSteering { name, labels_up_to: None, wait: WAIT }, ALL_LABEL_BYTES).await?;

@@ -72,9 +72,14 @@ impl Service {
     /// There is no quorum, or no such name.
     pub async fn show_segment(
         &self,
-        ShowSegment { name, wait, may_lag }: ShowSegment,
+        ShowSegment { name, wait, may_lag, must_be_newest }: ShowSegment,
     ) -> Result<SegmentDetail, Error> {
-        let state = self.core.logs.read(&|other| !may_lag && *other == name, self.deadline(wait)).await?;
+        let deadline = self.deadline(wait);
+        let mut state = self.core.logs.read(&|other| !may_lag && !must_be_newest && *other == name, deadline).await?;
+        if let Some(segment) = state.by_name(&name).map(|segment| segment.id).filter(|_| must_be_newest) {
+            self.core.logs.fold(segment, deadline).await?;
+            state = self.core.now().state;
+        }
         let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
         Ok(self.detail_in(&state, segment))
     }

@@ -74,6 +74,19 @@ fn hung_keeper_is_dropped_and_later_keeps_the_log_again() {
 }
 
 #[test]
+fn pin_at_now_has_every_acknowledged_record() {
+    let Some((cluster, machine)) = Machine::apart(3) else { return };
+    let agent = machine.start(&cluster, &[SYNC, &["--keep", "100"]].concat());
+    machine.begin(WRITER);
+    until_appending(&cluster, &agent, "n2");
+    let count = acknowledged(&agent);
+    let version = cluster.cairn("n2", ["pin", "app", "--at", "now"]).expect(0).json()["version"].to_string();
+    let out = machine.home.join("pinned");
+    Run::of(cluster.command("n2", ["load", "app", "--version", &version, "--out"]).arg(&out)).expect(0);
+    assert_has(&fs::read_to_string(out.join("log")).unwrap(), count);
+}
+
+#[test]
 fn log_beside_a_witness_has_two_keepers_and_waits_for_the_second() {
     let Some(cluster) = mounts::can_use_fuse().then(crate::agent::witness::cluster) else { return };
     let machine = Machine::new(&cluster, "app", "n1");
@@ -154,8 +167,8 @@ fn name_without_a_keeper_cannot_be_claimed_until_a_rollback() {
     cluster.cairn("n2", ["release", "app", "--epoch", &shown["epoch"].to_string()]).expect(0);
 
     let rollback = format!("rollback app --version {}", shown["head"]);
-    for request in ["claim", "load"] {
-        let error = cluster.cairn("n2", [request, "app", "--timeout", "3s"]).expect(5).error().to_string();
+    for request in ["claim app", "load app", "pin app --at now"] {
+        let error = cluster.cairn("n2", request.split(' ').chain(["--timeout", "3s"])).expect(5).error().to_string();
         assert!(error.contains("n1: ") && error.contains(&rollback), "{error}");
     }
     cluster.cairn("n2", rollback.split(' ')).expect(0);

@@ -20,6 +20,10 @@ use cairn_store::time::WallTime;
 /// Time by which the cluster's clock may be ahead of this machine's.
 const CLOCK_SKEW_MILLIS_MAX: u64 = 5 * 60_000;
 
+/// The value of `--at now`. No clock can stand for it: the cluster's may be ahead, and the writes in a commit log become
+/// a version only during the command.
+pub(crate) const NOW: WallTime = WallTime(u64::MAX);
+
 /// The segments that a command acts on.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct NamesArgs {
@@ -49,7 +53,8 @@ pub(crate) struct WhichArgs {
     /// an offset.
     ///
     /// Only versions that are still kept count. A date means the start of that day, and a time without a fraction
-    /// includes that whole second. A time more than five minutes ahead is refused.
+    /// includes that whole second. A time more than five minutes ahead is refused. `now` is the newest version, with
+    /// every synced write.
     #[arg(long, value_name = "WHEN", value_parser = end_of)]
     pub(crate) at: Option<WallTime>,
 }
@@ -270,6 +275,9 @@ fn when(text: &str) -> Result<WallTime, String> {
 /// Works like [`when`], but includes the whole last second, because tables show times without their fraction. A time
 /// in the future is probably a local one, and would silently select the newest version.
 fn end_of(text: &str) -> Result<WallTime, String> {
+    if time::parse(text, NOW) == Ok(NOW) {
+        return Ok(NOW);
+    }
     let is_whole_second = text.contains(':') && !text.contains(['.', ',']);
     let WallTime(millis) = when(text)?;
     if millis > views::wall_now().0.saturating_add(CLOCK_SKEW_MILLIS_MAX) {

@@ -1,5 +1,6 @@
 //! Commands on several segments: resolving the names and versions, and acting on each.
 
+use cairn_client_protocol::api::agent::SYNCED_IN;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::output::Output;
@@ -10,7 +11,7 @@ use cairn_store::segment::Version;
 use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 
-use crate::commands::segments::args::{NamesArgs, WhichArgs};
+use crate::commands::segments::args::{NOW, NamesArgs, WhichArgs};
 
 impl NamesArgs {
     /// Whether the command line can stand for more than one segment.
@@ -60,7 +61,12 @@ async fn labelled(
     output: &Output,
 ) -> Result<Version, Report> {
     let has_all = |labels: &Labels| wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
-    let labels = client.steering(name).await?.labels;
+    let mut labels = client.steering(name).await?.labels;
+    // The writes in a commit log get the labels of the head.
+    if labels.values().next_back().is_some_and(|newest| newest.contains_key(SYNCED_IN) && has_all(newest)) {
+        client.show_newest(name).await?;
+        labels = client.steering(name).await?.labels;
+    }
     let found: Vec<Version> =
         labels.iter().filter(|(_, labels)| has_all(labels)).map(|(version, _)| *version).collect();
     let text = wanted.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ");
@@ -77,8 +83,8 @@ async fn labelled(
 
 /// Returns the newest version that was committed at or before `time`.
 async fn saved_by(client: &Client, name: &Name, time: WallTime, output: &Output) -> Result<Version, Report> {
-    let versions = client.show(name).await?.versions;
-    let text = |time| views::time(time).unwrap_or_default();
+    let versions = if time == NOW { client.show_newest(name).await } else { client.show(name).await }?.versions;
+    let text = |time| if time == NOW { "now".into() } else { views::time(time).unwrap_or_default() };
     let Some(found) = versions.iter().rfind(|version| version.created <= time) else {
         let error = Error::new(Code::NotFound, format!("{name} keeps no version that was saved by {}", text(time)));
         return Err(error.hint(format!("see `cairn history {name}`; `cairn retain` keeps older versions")).into());
