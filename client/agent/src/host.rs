@@ -277,6 +277,11 @@ pub trait StateCapture {
     /// With `since_save`, any change since the last save counts. The command must have ended.
     async fn find_writer(&self, quiet: Duration, since_save: bool) -> Option<OtherWriter>;
 
+    /// Returns a clause about a process that writes the state while the running command is paused, and would outlive it.
+    async fn find_lasting_writer(&self) -> Option<String> {
+        None
+    }
+
     /// Saves a staged state through the node of `client`.
     async fn save(&self, client: &Client, options: SaveOptions<Self::Staged>) -> Result<SaveOutcome, Fault>;
 

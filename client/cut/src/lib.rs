@@ -64,7 +64,7 @@ pub use cut_files::{CutFiles, ListedFiles, RevisedFiles, Revision};
 pub use handles::Handles;
 pub use loaded::LoadedPages;
 pub use mirror::{Dropped, Limit, Mirror, Unconfirmed};
-pub use other_writers::{MountWriters, find_writer};
+pub use other_writers::{MountWriters, Suspects, find_writer};
 pub use source::Source;
 pub use stamp::Inode;
 pub use survey::{Recheck, Survey};

@@ -1,4 +1,4 @@
-//! The search for processes that write a state after its program has ended.
+//! The search for processes that write a state after its program has ended, or while it is paused.
 //!
 //! File leases show an open file across all namespaces, and /proc names its process if that is visible. A process that
 //! closes its files between two writes shows only by its changes, so a recently changed state is watched until it is quiet.
@@ -11,12 +11,16 @@ use std::{fs, io, thread};
 use cairn_client_agent::machine::OtherWriter;
 use cairn_client_files::tree::shown;
 use cairn_store::proc::Process;
-use rustix::fs::{AtFlags, CWD, StatxFlags, fstat, makedev, statx};
+use rustix::fs::{AtFlags, CWD, StatxFlags, fstat, lstat, makedev, statx};
+use rustix::process::{Pid, getpid};
 
 use super::handles::{Handles, WritingProcess};
 use super::source::Source;
 use super::stamp::{self, FileStamp, Inode};
 use super::survey::Survey;
+
+/// Age up to which a change of a file suggests an active writer.
+const RECENT: Duration = Duration::from_secs(1);
 
 type Files<'a> = BTreeMap<&'a [u8], (FileStamp, WritingProcess)>;
 
@@ -55,6 +59,47 @@ pub fn find_writer(
     let process = process.as_ref().map_or_else(|| "another process".into(), Process::to_string);
     let description = format!("{process} still has {} open for writing", path_of(path).display());
     Some(OtherWriter { description, is_idle: changed.is_none() && hashes == first.hash_open(source), may_be_program })
+}
+
+/// The files that have just changed, and that a process outside the running command may have written.
+#[derive(Debug)]
+pub struct Suspects(Vec<(PathBuf, Option<Process>)>);
+
+impl Suspects {
+    /// Examines a state whose command has these `processes`. Returns `None` if no file is suspect. With `launched`, as for
+    /// [`find_writer`], only an older process counts, because the others may end with the command.
+    pub fn find(source: &Source, processes: &[Pid], launched: Option<Duration>) -> Option<Self> {
+        let (survey, now) = (Survey::of(source, &Handles::of(processes)), stamp::now());
+        let mut files = files_of(&survey, &own_logs());
+        // A reader of a database writes its index too.
+        files.retain(|path, (stamp, _)| now < stamp.changed + RECENT && !path.ends_with(b"-shm"));
+        if files.is_empty() {
+            return None;
+        }
+        let is_own = |id: i32| processes.iter().chain([&getpid()]).any(|own| own.as_raw_pid() == id);
+        let is_older =
+            |process: &Process| launched.is_none_or(|at| start_of(process).is_some_and(|start| start < at));
+        let mut holders = BTreeMap::new();
+        for other in Process::ids().filter(|(id, _)| !is_own(*id)).map(|(id, _)| Process::of(id)).filter(is_older) {
+            holders.extend(Handles::written_by(&other).map(|inode| (inode, other.clone())));
+        }
+        let suspects = files.into_iter().filter_map(|(path, (stamp, writer))| {
+            let holder = holders.get(&stamp.inode).cloned();
+            let is_unexplained = launched.is_none() && !matches!(writer, WritingProcess::Program { .. });
+            (holder.is_some() || is_unexplained).then(|| (source.path_of(path), holder))
+        });
+        Some(Self(suspects.collect())).filter(|suspects| !suspects.0.is_empty())
+    }
+
+    /// Returns a clause about a file that changes during `wait`, for which the command is paused.
+    pub fn watch(&self, wait: impl FnOnce()) -> Option<String> {
+        let stamp_of = |path: &PathBuf| lstat(path).ok().map(|stat| FileStamp::of(&stat));
+        let before: Vec<_> = self.0.iter().map(|(path, _)| stamp_of(path)).collect();
+        wait();
+        let ((path, holder), _) = self.0.iter().zip(before).find(|((path, _), before)| stamp_of(path) != *before)?;
+        let process = holder.as_ref().map_or_else(|| "another process".into(), Process::to_string);
+        Some(format!("{process} keeps writing {}", path.display()))
+    }
 }
 
 /// Returns the files of a survey, except for `logs`.

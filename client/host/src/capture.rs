@@ -3,11 +3,12 @@
 //! - `method`: the interface through which the host takes cuts, with or without a mount;
 //! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
 //! - `mounted`: takes the cuts of `--capture mount` and `--sync` instead; `staged`: a version that is ready to be saved;
-//! - `log_thread`: takes those of a commit log, and sends them;
+//! - `log_thread`: takes those of a commit log, and sends them; `lasting_writer`: finds a process that would fail a move;
 //! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
 
 pub(crate) mod copy;
 pub(crate) mod cutter;
+mod lasting_writer;
 pub(crate) mod log_thread;
 pub(crate) mod method;
 mod mounted;

@@ -1,7 +1,10 @@
 //! A process outside the command writes the state, as a container does.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
 
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::lines::{assert_refused, cairn};
@@ -46,16 +49,35 @@ fn process_that_may_be_the_program_fails_a_move_and_a_stop() {
 }
 
 #[test]
-fn idle_bystander_fails_a_move_but_neither_the_restart_nor_a_stop() {
+fn idle_bystander_fails_neither_a_move_nor_a_stop() {
     let cluster = CLUSTER.get();
     for capture in ["auto"].into_iter().chain(mounts::can_use_fuse().then_some("mount")) {
-        let [mut owner, _standby] = start(&cluster, capture, capture);
+        let [_first, mut second] = start(&cluster, capture, capture);
         let _file = open(&cluster, capture);
-        assert_refused(cairn(&cluster, "n1", &format!("move {capture} --to n2")), 4, "open for writing");
-        owner.until("started");
-        owner.signal(Signal::TERM);
-        owner.end().expect(0);
+        cairn(&cluster, "n1", &format!("move {capture} --to n2")).expect(0);
+        second.until("started");
+        let path = cluster.scratch().join(format!("{capture}-on-n2/data"));
+        let _file = File::options().write(true).open(path).unwrap();
+        second.signal(Signal::TERM);
+        second.end().expect(0);
     }
+}
+
+#[test]
+fn busy_bystander_fails_a_move_while_the_command_keeps_running() {
+    let cluster = CLUSTER.get();
+    let [owner, _standby] = start(&cluster, "busy", "auto");
+    let mut file = open(&cluster, "busy");
+    let moved = thread::scope(|scope| {
+        let moving = scope.spawn(|| cairn(&cluster, "n1", "move busy --to n2"));
+        while !moving.is_finished() {
+            file.write_all(b"x").unwrap();
+            thread::sleep(Duration::from_millis(5));
+        }
+        moving.join().unwrap()
+    });
+    assert_refused(moved, 4, "keeps writing");
+    assert_eq!((owner.count("stopping"), owner.count("started")), (0, 1), "{:?}", owner.all());
 }
 
 #[test]

@@ -6,17 +6,20 @@ use cairn_client_protocol::api::Error;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_store::id::RequestId;
 use cairn_store::segment::{Epoch, Version};
-use cairn_store::steering::{self, OrderStep, Stage};
+use cairn_store::steering::{self, Order, OrderStep, Stage};
 use tokio::time::sleep;
 
 use super::agent::Agent;
 use crate::host::Host;
-use crate::machine::{Event, Task};
+use crate::machine::{Event, Task, Topic};
 
 /// Time-out of one wait for an order. The node replies after half of it.
 const AWAIT_MAX: Duration = Duration::from_secs(60);
 /// Delays after a failed wait. A node of release 0.1.0 refuses each one.
 const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(2));
+/// Number of consecutive searches that must find another writer, and the delay between them. A short job ends meanwhile.
+const WRITER_SEARCHES: u32 = 3;
+const WRITER_SEARCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Waits for an order and accepts it. Returns its id and its task.
 pub(super) async fn next<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> (RequestId, Task) {
@@ -28,13 +31,34 @@ pub(super) async fn next<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> (Reques
                     steering::Task::Move(_) => Task::HandOver,
                     steering::Task::RollBack(version) => Task::RollBack(version),
                 };
-                return (order.id, task);
+                if prepare(agent, &order, epoch).await {
+                    return (order.id, task);
+                }
             }
             Ok(None) => backoff.reset(),
             Err(error) => tracing::debug!(%error, "cannot wait for an order"),
         }
         sleep(backoff.next_delay()).await;
     }
+}
+
+/// Does the checks of an accepted order for which the command need not stop. Returns whether to execute the order.
+async fn prepare<H: Host>(agent: &Agent<'_, H>, order: &Order, epoch: Epoch) -> bool {
+    let Some(why) = find_lasting_writer(agent).await else { return true };
+    let text = format!("it stays where it is, because {why}");
+    agent.say(Topic::Waiting, Some(epoch), None, text.clone());
+    if let Err(error) = decline(agent, Some(order.id), text).await {
+        tracing::warn!("cannot report to the operator: {error}");
+    }
+    false
+}
+
+async fn find_lasting_writer<H: Host>(agent: &Agent<'_, H>) -> Option<String> {
+    for _ in 1..WRITER_SEARCHES {
+        agent.host.find_lasting_writer().await?;
+        sleep(WRITER_SEARCH_DELAY).await;
+    }
+    agent.host.find_lasting_writer().await
 }
 
 /// Commits the rollback that `order` asks for.

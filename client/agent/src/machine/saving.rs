@@ -139,10 +139,10 @@ impl Saving {
     fn searched(mut self, context: &mut Context<'_>, writer: Option<OtherWriter>) -> Next<Self> {
         if let Some(OtherWriter { description, is_idle, may_be_program }) = writer {
             let may_be_program = may_be_program && self.is_abrupt();
-            if !is_idle || may_be_program || self.task.is_some() {
+            if !is_idle || may_be_program {
                 return self.wait_for_writer(context, description, may_be_program);
             }
-            // A viewer of a database opens it for writing too, and must not fail a stop.
+            // A viewer of a database opens it for writing too, and must not fail a stop or a task.
             let text = format!("warning: {description}, and its later writes are not saved");
             context.say(Topic::Ended, self.own.saves.version, text);
         }

@@ -88,6 +88,10 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
         self.context.reader.find_writer(quiet, since_save).await
     }
 
+    async fn find_lasting_writer(&self) -> Option<String> {
+        self.context.reader.find_lasting_writer().await
+    }
+
     async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
         self.damage.check()?;
         self.method.save(client, options).await
