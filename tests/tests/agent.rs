@@ -16,6 +16,7 @@ mod partial_states;
 mod patches;
 mod pauses;
 mod safety_pins;
+mod scrub;
 mod state_origin;
 mod state_paths;
 mod stops;

@@ -4,7 +4,7 @@
 //! health check are pending, so a signal or the loss of the lease never waits for the cluster.
 //!
 //! - `agent`: the configuration, and the values that operations share; `slot`: a pending operation;
-//! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease;
+//! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease; `scrub`: verifies a standby's files;
 //! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
@@ -18,11 +18,13 @@ mod outage;
 mod renewal;
 mod reports;
 mod saver;
+mod scrub;
 mod slot;
 mod task;
 mod versions;
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::fault::Fault;
@@ -43,6 +45,7 @@ use outage::Outage;
 use renewal::Keeper;
 use reports::Reports;
 use saver::{SaveOrder, Saver};
+use scrub::Scrubber;
 use slot::{Slot, or_pending};
 
 pub use agent::{AgentConfig, REQUEST_MAX, SaveTerms};
@@ -64,6 +67,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
     let agent = Agent::new(host, config);
     let (follower, saver) = (Follower::new(&agent), Saver::new(&agent));
     let outage = Outage::new(&agent);
+    let scrubber = Scrubber::new(&agent);
     let (settings, name) = (agent.config.settings.clone(), agent.name().clone());
     let (machine, actions) = Machine::start(host.clock().now().since_boot(), settings, name, agent.mark());
     let mut driver = Driver {
@@ -71,6 +75,8 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
         follower: &follower,
         saver: &saver,
         outage: &outage,
+        scrubber: &scrubber,
+        scrubbing: Slot::default(),
         reports: Reports::new(&agent),
         machine,
         asking: Slot::default(),
@@ -110,6 +116,8 @@ struct Driver<'a, H: Host> {
     follower: &'a Follower<'a, H>,
     saver: &'a Saver<'a, H>,
     outage: &'a Outage<'a, H>,
+    scrubber: &'a Scrubber<'a, H>,
+    scrubbing: Slot<'a, Infallible>,
     reports: Reports<'a, H>,
     machine: Machine,
     asking: Slot<'a, Claim>,
@@ -155,6 +163,7 @@ impl<'a, H: Host> Driver<'a, H> {
             }
             self.listen_for_tasks();
             self.listen_for_replacement();
+            self.scrub_on_standby();
             event = self.next(orders).await;
             self.is_asked_to_end |= matches!(event, Event::Order(Order::End(_)));
             if versions::lacks_room(&event) {
@@ -167,6 +176,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.unhook().await;
                 if was_owner {
                     host.end_ownership();
+                    self.scrubber.set_used();
                 }
                 self.keeper = None;
                 self.agent.deputy.take();
@@ -220,14 +230,22 @@ impl<'a, H: Host> Driver<'a, H> {
         }
     }
 
+    fn scrub_on_standby(&mut self) {
+        if !H::SCRUBS || self.machine.phase() != "standby" {
+            self.scrubbing.cancel();
+        } else if self.scrubbing.is_empty() {
+            self.scrubbing.begin(self.scrubber.run());
+        }
+    }
+
     /// Starts an action. Only starting the command, glancing at its files, signalling it, writing the mark,
     /// declining a task and the last reports of an ownership are awaited here.
     async fn act(&mut self, action: Action) -> Result<(), Fault> {
-        let Self { agent, follower, saver, order, .. } = *self;
+        let Self { agent, follower, saver, scrubber, order, .. } = *self;
         let (host, (epoch, head)) = (agent.host, self.machine.owned().unwrap_or_default());
         match action {
-            Action::Look { wait, path } => self.ask(follower.look(wait, path)),
-            Action::Receive { to_path } => self.ask(follower.receive(to_path, head)),
+            Action::Look { wait, path } => self.ask(scrubber.look(wait, move |wait| follower.look(wait, path))),
+            Action::Receive { to_path } => self.ask(scrubber.receive(to_path, follower.receive(to_path, head))),
             Action::Review => self.ask(versions::review(agent)),
             Action::GoBack(older) => {
                 if older.is_some() {
@@ -392,6 +410,7 @@ impl<'a, H: Host> Driver<'a, H> {
             () = self.replacement.next() => Event::NodeReplaced,
             event = self.reports.serve() => event,
             () = self.heartbeat.next() => Event::Tick,
+            never = self.scrubbing.next() => match never {},
             () = or_pending(wake) => Event::Tick,
         }
     }

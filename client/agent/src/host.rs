@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Loaded;
+use cairn_client_protocol::api::apps::Verification;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::{Moment, Term};
 use cairn_client_requests::connection::Client;
+use cairn_client_requests::deliver::Verified;
 use cairn_client_requests::load::LoadOptions;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
 use cairn_store::attributes::Attributes;
@@ -30,7 +32,7 @@ use super::machine::{Action, Cut, Ended, Event, Look, Machine, Mark, Note, Other
 pub type StuckCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Everything that an agent needs apart from the cluster.
-pub trait Host: Processes + StateFiles + StateCapture + StateMount + StateLog {
+pub trait Host: Processes + StateFiles + StateScrub + StateCapture + StateMount + StateLog {
     /// The machine's clock.
     type Clock: Clock;
 
@@ -223,6 +225,23 @@ pub trait StateFiles {
 
     /// Loads a version onto the node. If the options have an output, durably gives the state its content.
     async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault>;
+}
+
+/// The verification of a standby's files on their disk. By default, there is none.
+pub trait StateScrub {
+    /// Whether the host verifies files.
+    const SCRUBS: bool = false;
+
+    /// Verifies the part of the loaded version at `offset`, which is 0 or the result of the last call.
+    async fn verify_part(&self, _offset: u64) -> Verified {
+        Verified::Unknown
+    }
+
+    /// Makes the next reads of the state come from the disk.
+    async fn evict(&self) {}
+
+    /// Reports the verification for a move to the node.
+    fn report_verification(&self, _verification: Verification) {}
 }
 
 /// A hash of everything that a cut would save. It is comparable only within one mirror.

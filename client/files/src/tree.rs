@@ -11,7 +11,7 @@
 //! - `appendix`: the extended attributes in a stream. `document`: the attributes of a version that is a single file.
 //! - `extent`: the data extents of a sparse file. `size`: measures a tree.
 //! - `mounts`: detects mount points in a directory. `remove`: removes a tree. `sync`: makes it durable.
-//! - `fingerprint`: detects whether a loaded directory was modified.
+//! - `fingerprint`: detects whether a loaded directory was modified. `uncached`: reads files from their disk.
 //! - [`image`]: the other form of a directory, in which no file moves. `inventory`: the entries in either form.
 //! - `time`: nanosecond timestamps in pax format.
 //!
@@ -45,6 +45,7 @@ mod size;
 mod stream;
 pub mod sync;
 mod time;
+pub mod uncached;
 pub mod unpack;
 pub mod walk;
 mod warnings;

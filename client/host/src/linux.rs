@@ -1,6 +1,7 @@
 //! The [`Host`] on Linux: this machine's files and clock, and the processes of a [`Workload`].
 
 mod cuts;
+mod scrub;
 
 use std::cell::Cell;
 use std::fs::{self, DirEntry};

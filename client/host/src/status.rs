@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_client_agent::driver::AgentConfig;
 use cairn_client_agent::machine::{Machine, Observed, Status};
 use cairn_client_guard::pauser::CurrentPauser;
+use cairn_client_protocol::api::apps::Verification;
 use cairn_client_protocol::lease::Moment;
 use cairn_client_protocol::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, Setup, StatusFile};
 use cairn_client_views as views;
@@ -55,6 +56,7 @@ struct Facts {
     machine: MachineFacts,
     /// The former states beside the path. Each is reported while it exists.
     moved_aside: BTreeSet<PathBuf>,
+    verification: Verification,
 }
 
 /// The reported parts of the machine. Their times count from the boot, so a step of the wall clock changes no age.
@@ -101,6 +103,10 @@ impl StatusReporter {
     /// Reports files that may have unsaved changes.
     pub(super) fn add_moved_aside(&self, paths: impl IntoIterator<Item = PathBuf>) {
         self.facts.send_modify(|facts| facts.moved_aside.extend(paths));
+    }
+
+    pub(super) fn set_verification(&self, verification: Verification) {
+        self.facts.send_modify(|facts| facts.verification = verification);
     }
 
     pub(super) fn update(&self, machine: &Machine) {
@@ -203,6 +209,7 @@ impl StatusWriter {
                 moved_aside: moved_aside.map(|path| path.display().to_string()),
                 rarely_syncs: self.sync_habit.is_rare(),
                 unsaved_volume: self.unsaved_volume_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()),
+                verification: Some(facts.verification),
             },
             setup: self.setup.clone(),
         }

@@ -30,7 +30,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::api::apps::{Check, Mode, Takeover};
+use crate::api::apps::{Check, Mode, Takeover, Verification};
 
 /// Size of a status file, in bytes.
 pub const FILE_BYTES: usize = 4096;
@@ -124,6 +124,9 @@ pub struct Evidence {
     pub rarely_syncs: bool,
     /// A volume outside the state to which a container has written.
     pub unsaved_volume: Option<String>,
+    /// The verification of a standby's files. An agent before release 0.5.0 does none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
 }
 
 impl Evidence {

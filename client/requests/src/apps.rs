@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client_protocol::api::apps::{App, AppState, Apps, ListApps};
+use cairn_client_protocol::api::apps::{App, AppState, Apps, ListApps, Standby};
 use cairn_client_protocol::api::upgrade::ShowLevel;
 use cairn_client_protocol::api::{Code, Error, PAGE_MAX, POLL};
 use cairn_store::level::Level;
@@ -71,6 +71,12 @@ impl Client {
             }
             sleep(POLL).await;
         }
+    }
+
+    /// Returns the standby of an application on `node`, if the cluster knows of one.
+    #[doc(hidden)]
+    pub async fn standby_on(&self, name: &Name, node: &NodeName) -> Result<Option<Standby>, Error> {
+        Ok(self.app(name).await?.standbys.into_iter().find(|standby| standby.node == *node))
     }
 
     async fn app(&self, name: &Name) -> Result<App, Error> {

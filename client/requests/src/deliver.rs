@@ -43,7 +43,7 @@ use crate::progress::{Observer, Phase, Step};
 use crate::spool::Spool;
 use blocks::{Blocks, Shape, check_cancelled, write};
 use in_place::Form;
-pub use in_place::{DeliveredVersion, InPlace};
+pub use in_place::{DeliveredVersion, InPlace, Verified};
 pub use output::Output;
 pub(crate) use permissions::Permissions;
 

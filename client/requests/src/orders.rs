@@ -8,6 +8,8 @@
 //! agent        └──► accept ──► stop the command ──► save ──┬─► accept again, release; the target's agent claims
 //!                                                          └─► roll back, load, start the command
 //! ```
+//!
+//! Before a move stops the command, the agent waits until the target's agent has verified its files.
 
 use std::time::Duration;
 
@@ -31,6 +33,9 @@ use crate::load::LoadOptions;
 
 /// Time within which an agent must accept an order.
 const ACCEPT_MAX: Duration = Duration::from_secs(5);
+/// Time that the target of a move may take to verify its files and load them again, and further time for each MiB.
+const VERIFY_MAX: Duration = Duration::from_secs(60);
+const VERIFY_PER_MIB: Duration = Duration::from_secs(1);
 
 /// The result of a move or a rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +96,10 @@ impl Client {
             load(false).await?;
         }
         match self.post(name, &task, false).await? {
-            Posted::Order(order) => Ok(self.await_end(name, order).await?),
+            Posted::Order(order) => {
+                let mibs = u32::try_from(summary.size.unwrap_or_default() >> 20).unwrap_or(u32::MAX);
+                Ok(self.await_end(name, order, Some((node, VERIFY_MAX + VERIFY_PER_MIB * mibs))).await?)
+            }
             Posted::Unleased => {
                 let loaded = load(true).await?;
                 Ok(Executed { epoch: loaded.epoch, head: Some(loaded.version), by_agent: false })
@@ -105,7 +113,7 @@ impl Client {
     /// The version has no good copy, or the agent did not finish within the client's time-out.
     pub async fn roll_back(&self, name: &Name, version: Version) -> Result<Executed, Error> {
         match self.post(name, &Task::RollBack(version), false).await? {
-            Posted::Order(order) => self.await_end(name, order).await,
+            Posted::Order(order) => self.await_end(name, order, None).await,
             Posted::Unleased => {
                 let saved = self.commit_rollback(name, version, None).await?;
                 Ok(Executed { epoch: epoch_after_rollback(saved.epoch), head: Some(saved.version), by_agent: false })
@@ -159,11 +167,27 @@ impl Client {
     }
 
     /// Keeps an order alive until it ends. Gives it up if no agent accepts it, or after the client's time-out.
-    async fn await_end(&self, name: &Name, id: RequestId) -> Result<Executed, Error> {
-        let (begun, mut given_up) = (Instant::now(), None::<Error>);
+    /// `target` is that of a move, with the longest time for which its verification postpones the time-out.
+    async fn await_end(
+        &self,
+        name: &Name,
+        id: RequestId,
+        mut target: Option<(&NodeName, Duration)>,
+    ) -> Result<Executed, Error> {
+        let posted = Instant::now();
+        let (mut begun, mut given_up) = (posted, None::<Error>);
         loop {
             let step = given_up.as_ref().map_or(OrderStep::Extend, |error| OrderStep::Fail(error.message.clone()));
             let order = self.advance_order(name, id, step).await.map_err(Error::unknown)?;
+            if let Some((node, limit)) = target
+                && order.as_ref().is_some_and(|order| order.stage == Stage::Accepted)
+            {
+                let standby = self.standby_on(name, node).await.ok().flatten().filter(|standby| standby.eligible);
+                if let Some(verification) = standby.and_then(|it| it.verification).filter(|it| it.order == Some(id)) {
+                    begun = Instant::now();
+                    target = target.filter(|_| !verification.is_done && posted.elapsed() < limit);
+                }
+            }
             let hint = format!("see `cairn show {name}` and the agent's output");
             match order.map(|order| order.stage) {
                 Some(Stage::Done { epoch, head }) => {

@@ -143,7 +143,7 @@ impl<'a> App<'a> {
 
 impl<'a> Standby<'a> {
     fn new(standby: &'a apps::Standby) -> Self {
-        let apps::Standby { ref node, eligible, version, behind, lag } = *standby;
+        let apps::Standby { ref node, eligible, version, behind, lag, .. } = *standby;
         Self { node, eligible, version, behind, lag_ms: lag.map(millis) }
     }
 

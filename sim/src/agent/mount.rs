@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use cairn_client_agent::host::{StateMount, WaitingFsyncs};
+use cairn_client_agent::host::{StateMount, StateScrub, WaitingFsyncs};
 use cairn_client_protocol::fault::Fault;
 use tokio::sync::watch;
 
@@ -66,6 +66,8 @@ impl Acknowledgements {
         }
     }
 }
+
+impl StateScrub for SimHost {}
 
 impl StateMount for SimHost {
     async fn mount(&self) -> Result<(), Fault> {

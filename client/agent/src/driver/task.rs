@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::apps::Verification;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_store::id::RequestId;
+use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::steering::{self, Order, OrderStep, Stage};
 use tokio::time::sleep;
@@ -20,6 +22,8 @@ const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Dur
 /// Number of consecutive searches that must find another writer, and the delay between them. A short job ends meanwhile.
 const WRITER_SEARCHES: u32 = 3;
 const WRITER_SEARCH_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which the target of a move is checked while it verifies its files.
+const TARGET_POLL: Duration = Duration::from_millis(250);
 
 /// Waits for an order and accepts it. Returns its id and its task.
 pub(super) async fn next<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> (RequestId, Task) {
@@ -44,6 +48,11 @@ pub(super) async fn next<H: Host>(agent: &Agent<'_, H>, epoch: Epoch) -> (Reques
 
 /// Does the checks of an accepted order for which the command need not stop. Returns whether to execute the order.
 async fn prepare<H: Host>(agent: &Agent<'_, H>, order: &Order, epoch: Epoch) -> bool {
+    if let steering::Task::Move(target) = &order.task
+        && !until_verified(agent, target, order.id, epoch).await
+    {
+        return false;
+    }
     let Some(why) = find_lasting_writer(agent).await else { return true };
     let text = format!("it stays where it is, because {why}");
     agent.say(Topic::Waiting, Some(epoch), None, text.clone());
@@ -51,6 +60,32 @@ async fn prepare<H: Host>(agent: &Agent<'_, H>, order: &Order, epoch: Epoch) -> 
         tracing::warn!("cannot report to the operator: {error}");
     }
     false
+}
+
+/// Waits until the target of a move has verified its files. Returns false if the order ends first.
+async fn until_verified<H: Host>(agent: &Agent<'_, H>, target: &NodeName, order: RequestId, epoch: Epoch) -> bool {
+    let done = Verification { order: Some(order), is_done: true };
+    let mut can_verify = false;
+    loop {
+        let verification = match agent.client.standby_on(agent.name(), target).await {
+            Ok(standby) => standby.and_then(|standby| standby.verification),
+            // The order is still pending, and is accepted again.
+            Err(error) if error.retryable => return false,
+            Err(_) => None,
+        };
+        // An agent or a node of release 0.4.0 reports no verification.
+        if verification.is_none() && !can_verify {
+            return true;
+        }
+        can_verify = true;
+        if confirm(agent, Some(order), epoch).await != Event::Confirmed(true) {
+            return false;
+        }
+        if verification == Some(done) {
+            return true;
+        }
+        sleep(TARGET_POLL).await;
+    }
 }
 
 async fn find_lasting_writer<H: Host>(agent: &Agent<'_, H>) -> Option<String> {

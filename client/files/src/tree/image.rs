@@ -32,7 +32,7 @@ use cairn_store::patch::PAGE_BYTES;
 pub use index::Index;
 pub use index::{Body, Entry, Run};
 pub use layout::{FileData, Layout, Placed};
-pub use update::Update;
+pub use update::{Update, read_uncached};
 
 use super::extent::Extent;
 use super::owner::Owner;

@@ -77,6 +77,24 @@ pub struct Situation {
     /// The versions to which no agent may go back, because of safety pins.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub barred: BTreeSet<Version>,
+    /// The pace at which the replying node scrubs. A node before release 0.5.0 does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<ScrubPace>,
+}
+
+/// The pace at which a node verifies its copies, and a standby its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubPace {
+    /// The time between two verifications.
+    pub period: Duration,
+    /// The maximum rate, in bytes per second.
+    pub rate: u64,
+}
+
+impl Default for ScrubPace {
+    fn default() -> Self {
+        Self { period: Duration::from_secs(7 * 24 * 3600), rate: 32 << 20 }
+    }
 }
 
 /// A node that can commit versions in place of an owner that is down.

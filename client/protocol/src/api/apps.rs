@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use cairn_store::application::FellBack;
+use cairn_store::id::RequestId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
@@ -257,6 +258,19 @@ pub struct Standby {
     pub behind: Option<u64>,
     /// Age of the oldest newer version that is still kept; zero if there is none.
     pub lag: Option<Duration>,
+    /// The verification of its files for moves. `None` if the agent or its node is older than release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
+}
+
+/// A standby's verification of its files, for the last move to its node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verification {
+    /// The order of that move. `None` before the first one.
+    pub order: Option<RequestId>,
+    /// Whether the files have passed, or were loaded again.
+    pub is_done: bool,
 }
 
 /// A problem of an application.

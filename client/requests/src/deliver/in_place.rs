@@ -8,6 +8,8 @@
 //! saved bytes. If another process may have changed it, as after a kill, it is moved aside instead. The next delivery
 //! writes it whole.
 
+mod verify;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -33,6 +35,8 @@ use tokio::runtime::Handle;
 
 use super::Permissions;
 use crate::fetch::{ChangeFetch, FetchError};
+
+pub use verify::Verified;
 
 /// Minimum size of a version that is patched in place, in bytes. A smaller one is replaced atomically.
 const SIZE_MIN: u64 = 1 << 20;

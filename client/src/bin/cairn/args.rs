@@ -93,8 +93,9 @@ pub(crate) enum Command {
     Rollback(RollbackArgs),
     /// Move an application to another node.
     ///
-    /// If `cairn run` holds the lease, it stops its command and saves, and the standby on that node starts it. Without
-    /// a lease, that node loads and claims the name.
+    /// If `cairn run` holds the lease, it stops its command and saves, and the standby on that node starts it. That
+    /// standby verifies its files beforehand, which does not count against --timeout. Without a lease, that node loads
+    /// and claims the name.
     Move(MoveArgs),
     /// Choose a preferred node for a segment, and nodes that never own it.
     ///

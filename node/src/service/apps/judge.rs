@@ -282,6 +282,7 @@ impl Case<'_> {
             version: received.map(|(segment, version)| version.min(segment.head)),
             behind: received.map(|(segment, version)| segment.head.0.saturating_sub(version.0)),
             lag,
+            verification: agent.status.evidence.verification,
         })
     }
 

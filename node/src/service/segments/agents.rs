@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::agent::{CloseLog, ClosedLog, Deputy, SendReport, ShowSituation, Situation};
+use cairn_client_protocol::api::agent::{
+    CloseLog, ClosedLog, Deputy, ScrubPace, SendReport, ShowSituation, Situation,
+};
 use cairn_store::application::Report;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
@@ -73,6 +75,7 @@ impl Service {
             has_standby: !standbys.is_empty(),
             deputy: member.map(|member| Deputy { node: member.id, endpoint: member.profile.rpc.clone() }),
             barred: state.barred_versions(segment),
+            scrub: Some(ScrubPace { period: self.core.limits.scrub_period, rate: self.core.limits.scrub_rate }),
         })
     }
 

@@ -25,6 +25,7 @@ use crate::tree::attributes::Restorer;
 use crate::tree::entry::shown;
 use crate::tree::owner::Owner;
 use crate::tree::sync::{SYNCED_ALONE_MAX, sync_tree};
+use crate::tree::uncached;
 use crate::tree::unpack::{c_string, open_folder, split, times};
 use crate::write_behind::WriteBehind;
 
@@ -90,15 +91,7 @@ impl<'a> Update<'a> {
 
     /// Fills `buffer` from offset `at` of the image that the directory now has.
     pub fn read(&mut self, buffer: &mut [u8], at: u64) -> io::Result<()> {
-        let index = usize::try_from(at).ok().and_then(|at| self.new.bytes().get(at..)).unwrap_or_default();
-        buffer.fill(0);
-        buffer.iter_mut().zip(index).for_each(|(byte, of_index)| *byte = *of_index);
-        for place in self.new.places(at..at + buffer.len() as u64) {
-            let entry = self.new.entries().get(place.entry).ok_or(io::ErrorKind::NotFound)?;
-            let part = buffer.get_mut(within(&place.bytes, at)).unwrap_or_default();
-            self.tree.open(entry, OFlags::RDONLY)?.read_exact_at(part, place.offset)?;
-        }
-        Ok(())
+        self.tree.read(self.new, buffer, at, File::read_exact_at)
     }
 
     /// Sets the attributes and times of the entries that have changed.
@@ -258,6 +251,11 @@ impl<'a> Update<'a> {
     }
 }
 
+/// Fills `buffer` from offset `at` of the image with this `index`, which the directory `root` has. Reads from the disk.
+pub fn read_uncached(root: &OwnedFd, index: &Index, buffer: &mut [u8], at: u64) -> io::Result<()> {
+    Tree { root, root_path: Path::new(""), folder: None }.read(index, buffer, at, uncached::read_exact_at)
+}
+
 /// Returns for each entry of `new` the entry of `old` whose inode it keeps. A file is recognised by its first page, so
 /// that a rename needs no data. Other entries are recognised by their paths.
 fn origins(old: &Index, new: &Index) -> Vec<Option<usize>> {
@@ -302,6 +300,25 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
+    /// Fills `buffer` from offset `at` of the image that the directory has. `read` gets each part from its file.
+    fn read(
+        &mut self,
+        index: &Index,
+        buffer: &mut [u8],
+        at: u64,
+        read: fn(&File, &mut [u8], u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let start = usize::try_from(at).ok().and_then(|at| index.bytes().get(at..)).unwrap_or_default();
+        buffer.fill(0);
+        buffer.iter_mut().zip(start).for_each(|(byte, of_index)| *byte = *of_index);
+        for place in index.places(at..at + buffer.len() as u64) {
+            let entry = index.entries().get(place.entry).ok_or(io::ErrorKind::NotFound)?;
+            let part = buffer.get_mut(within(&place.bytes, at)).unwrap_or_default();
+            read(&self.open(entry, OFlags::RDONLY)?, part, place.offset)?;
+        }
+        Ok(())
+    }
+
     fn folder(&mut self, path: &[u8]) -> io::Result<&OwnedFd> {
         let opened = match self.folder.take().filter(|(last, _)| last == path) {
             Some(last) => last,

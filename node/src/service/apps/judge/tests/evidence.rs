@@ -148,11 +148,11 @@ fn missing_version_fails_health_only_once_the_first_save_is_overdue() {
 fn of_the_agents_findings_only_a_bypass_at_the_owner_fails_health() {
     let mut scene = Scene::new();
     let all = Evidence {
-        proof: None,
         bypass: Some("db".into()),
         moved_aside: Some("/a".into()),
         rarely_syncs: true,
         unsaved_volume: Some("/b".into()),
+        ..Evidence::default()
     };
     *scene.evidence(2) = all.clone();
     scene.check_warnings(0, &[MovedAside], 0);
