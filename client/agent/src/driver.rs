@@ -5,6 +5,7 @@
 //!
 //! - `agent`: the configuration, and the values that operations share; `slot`: a pending operation;
 //! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease; `scrub`: verifies a standby's files;
+//! - `evidence`: collects the facts for the decision at a start;
 //! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
@@ -12,6 +13,7 @@
 
 mod agent;
 mod commit_log;
+mod evidence;
 mod fsyncs;
 mod name;
 mod outage;
@@ -243,8 +245,11 @@ impl<'a, H: Host> Driver<'a, H> {
     async fn act(&mut self, action: Action) -> Result<(), Fault> {
         let Self { agent, follower, saver, scrubber, order, .. } = *self;
         let (host, (epoch, head)) = (agent.host, self.machine.owned().unwrap_or_default());
+        let circumstances = self.machine.circumstances();
         match action {
-            Action::Look { wait, path } => self.ask(scrubber.look(wait, move |wait| follower.look(wait, path))),
+            Action::Look { wait, path } => {
+                self.ask(scrubber.look(wait, move |wait| follower.look(wait, path.then_some(circumstances))));
+            }
             Action::Receive { to_path } => self.ask(scrubber.receive(to_path, follower.receive(to_path, head))),
             Action::Review => self.ask(versions::review(agent)),
             Action::GoBack(older) => {
@@ -271,7 +276,7 @@ impl<'a, H: Host> Driver<'a, H> {
             }
             Action::Withdraw(why) => self.ask(async move {
                 match task::decline(agent, order, why).await {
-                    Ok(()) => follower.look(false, true).await,
+                    Ok(()) => follower.look(false, Some(circumstances)).await,
                     Err(error) => Event::Failed(error.into()),
                 }
             }),

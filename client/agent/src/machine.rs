@@ -24,7 +24,7 @@
 //!   be half-written.
 //! - `restarts`: when to restart a failed command, and from which state. `fall_back`: whether it may go back to an
 //!   older version. `health`: when it counts as failed.
-//! - [`Mark`]: the file next to the state that records its origin.
+//! - [`Mark`]: the file next to the state that records its origin. [`decide`]: which files a command starts on.
 //! - [`Observed`]: the facts about the command that operators see. [`Proof`]: the writes that are certainly saved.
 
 mod abandoning;
@@ -56,6 +56,7 @@ mod saves;
 mod saving;
 mod settings;
 mod standby;
+mod start;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -67,10 +68,11 @@ pub use action::{Action, Exit, Note, Topic};
 pub use changes::Status;
 pub use event::{Cut, Ended, Event, Here, Lease, Look, Open, Order, OtherWriter, Print, Seen, Task, Unsaved, Writer};
 pub use fall_back::{History, Kept};
-pub use mark::{Found, Held, Left, Mark};
+pub use mark::{Held, Left, Mark};
 pub use observed::Observed;
 pub use origin::Origin;
 pub use phase::Machine;
 pub use proof::Proof;
 pub use role::Role;
 pub use settings::{Capture, Settings};
+pub use start::{Circumstances, Facts, Files, Lineage, Promotion, decide};

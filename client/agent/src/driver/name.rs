@@ -17,9 +17,10 @@ use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 
 use super::agent::Agent;
+use super::evidence::examine;
 use super::renewal::Keeper;
 use crate::host::{Clock, Host};
-use crate::machine::{Event, Found, Held, Here, Mark, Origin, Print, Seen, Topic};
+use crate::machine::{Circumstances, Event, Here, Print, Seen, Topic};
 
 /// Time-out for releasing the name.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
@@ -41,8 +42,8 @@ impl<'a, H: Host> Follower<'a, H> {
         Self { agent, standby: Mutex::new(Standby::new(agent.client.clone(), agent.name().clone(), None)) }
     }
 
-    /// Looks up the name. With `wait`, first waits for it to change. With `path`, also classifies the local state.
-    pub(super) async fn look(&self, wait: bool, path: bool) -> Event {
+    /// Looks up the name. With `wait`, first waits for it to change. With `start`, also decides about the local state.
+    pub(super) async fn look(&self, wait: bool, start: Option<Circumstances>) -> Event {
         let mut standby = self.standby.lock().await;
 
         let looked = async {
@@ -60,12 +61,11 @@ impl<'a, H: Host> Follower<'a, H> {
             is_synced: is_synced_in(standby.labels(), known.epoch),
             ..seen(self.agent, known, standby.pins().clone())
         });
-        let here = if path {
-            classify(self.agent, standby.known(), seen.as_ref(), standby.labels()).await.0
-        } else {
-            Here::Nothing
+        let here = match start {
+            Some(start) => examine(self.agent, &standby, seen.as_ref(), start).await.0,
+            None => Here::Nothing,
         };
-        let may_take_over = path && !self.agent.config.settings.managed;
+        let may_take_over = start.is_some() && !self.agent.config.settings.managed;
         if let Some(expired @ Seen { owner: Some(_), ours: false, lease: None, .. }) = &mut seen
             && may_take_over
         {
@@ -129,7 +129,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
     };
     let mut applied = known.applied;
     if known.head.is_some() {
-        let (here, print) = classify(agent, Some(&known), Some(&seen), standby.labels()).await;
+        let (here, print) = examine(agent, standby, Some(&seen), Circumstances::default()).await;
         // A new version of a file may differ only in its attributes, which the digest does not cover.
         let is_older_file = known.kind == Kind::File && applied.is_some() && applied != known.head;
         let here = if here == Here::Newest && is_older_file { Here::Copy } else { here };
@@ -190,37 +190,6 @@ fn make_way<H: Host>(agent: &Agent<'_, H>, here: Here, known: &Standing) -> Resu
         agent.say(Topic::Replaced, None, known.head, message);
     }
     agent.host.make_room(known.size.unwrap_or_default())
-}
-
-/// Classifies the local state by comparing it with its mark and the newest version.
-async fn classify<H: Host>(
-    agent: &Agent<'_, H>,
-    known: Option<&Standing>,
-    seen: Option<&Seen>,
-    labels: &Labels,
-) -> (Here, Option<Print>) {
-    let host = agent.host;
-    let print = if host.is_blank() { None } else { host.print().await };
-    let Some(print) = print else { return (Here::Nothing, None) };
-    let (mark, newest) = (agent.mark(), known.and_then(|known| known.digest));
-    let has_copy = mark.as_ref().is_some_and(|mark| mark.held == Held::Copy);
-    // Hashing a large state is slow, so do it only if the state could match a version.
-    let size = known.and_then(|known| known.size);
-    // Another node's cut of a directory is an image, and the files of a killed command are hashed as a tar stream.
-    let is_overtaken = Origin::of(labels).cut_after().is_some()
-        && mark
-            .as_ref()
-            .zip(seen)
-            .is_some_and(|(mark, seen)| mark.held == Held::Running && mark.epoch < seen.epoch && !seen.ours);
-    let can_be = has_copy || host.size().map_or(!is_overtaken, |here| Some(here) == size);
-    let digest = if newest.is_some() && can_be && !host.has_log() { agent.digest(print).await } else { None };
-    let here = Mark::judge(mark.as_ref(), Found::State { digest, print, is_bare: host.is_bare() }, seen, newest);
-    if matches!(here, Here::Ours { .. }) && newest.is_some() && host.is_volatile() {
-        return (Here::Outdated, Some(print));
-    }
-    // A loaded directory does not pack to the digest of its version if its owners differ from the saved ones.
-    let is_copy = here == Here::Outdated && has_copy && host.is_as_loaded().await;
-    (if is_copy { Here::Copy } else { here }, Some(print))
 }
 
 fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Version>) -> Seen {

@@ -17,7 +17,6 @@ use super::event::{Event, Here, Lease, Order};
 use super::own::Own;
 use super::pins::Good;
 use super::saves::{Goal, SaveProgress, Saves};
-use super::settings::Capture;
 use super::transition::{Departure, LastSave, Next, Transition};
 
 /// The phase between a successful claim and the start of the command.
@@ -49,8 +48,7 @@ enum ClaimedStep {
 
 impl Claimed {
     pub(super) fn start(context: &mut Context<'_>, epoch: Epoch, head: Option<Version>, here: Here) -> Next<Self> {
-        let mut own = Own::start(context, epoch, head);
-        let here = recognise(context, &mut own.saves, here);
+        let own = Own::start(context, epoch, head);
         Self::with(context, own, here)
     }
 
@@ -63,7 +61,6 @@ impl Claimed {
         exit: Exit,
     ) -> Next<Self> {
         let mut own = Own::start(context, epoch, head);
-        let here = recognise(context, &mut own.saves, here);
         adopt(context, &mut own.saves, here);
         Next::save(own, LastSave::AfterOutage(last_goal(here), exit))
     }
@@ -232,7 +229,10 @@ fn last_goal(here: Here) -> Goal {
 
 /// Prepares the saves for this agent's own files, if the path has them.
 fn adopt(context: &Context<'_>, saves: &mut Saves, here: Here) {
-    if let Here::Ours { doubtful, is_edited } = here {
+    if let Here::Ours { doubtful, is_edited, is_stopped } = here {
+        if let Some(stop) = context.memory.unsaved_stop.filter(|_| is_stopped) {
+            saves.resume_stop(stop);
+        }
         saves.set_crashed(doubtful);
         // Under a cluster manager, no run would ever end this pin.
         saves.good.inherit(saves.version.filter(|_| !context.settings.managed));
@@ -242,17 +242,4 @@ fn adopt(context: &Context<'_>, saves: &mut Saves, here: Here) {
             saves.good.expect_change(head, if has_stopped { Cause::Changed } else { Cause::UnknownDescent });
         }
     }
-}
-
-/// Refines the origin of this agent's own files with the facts that the mark lacks.
-fn recognise(context: &Context<'_>, saves: &mut Saves, here: Here) -> Here {
-    let Here::Ours { doubtful, .. } = here else { return here };
-    let stop = context.memory.unsaved_stop.filter(|stop| doubtful.is_some_and(|print| print.content == stop.content));
-    if let Some(stop) = stop {
-        saves.resume_stop(stop);
-        return Here::ours(None);
-    }
-    // Without a saved stop, an edit cannot be ruled out. In the other modes, the base's pin covers that case.
-    let is_unknown = context.memory.mark.as_ref().is_some_and(|mark| mark.left.is_none());
-    if is_unknown && context.settings.capture == Capture::Sync { Here::EDITED } else { here }
 }

@@ -193,6 +193,8 @@ pub enum Here {
         doubtful: Option<Print>,
         /// Whether the state was changed after the last save of a stop, or may have been emptied after a crash.
         is_edited: bool,
+        /// Whether the command has stopped in order while it had no lease. Its state is then saved as that of a stop.
+        is_stopped: bool,
     },
     /// A state of this name that another node has since superseded.
     Outdated,
@@ -202,11 +204,11 @@ pub enum Here {
 
 impl Here {
     /// This agent's state, with changes that were made while it was stopped.
-    pub(super) const EDITED: Self = Self::Ours { doubtful: None, is_edited: true };
+    pub(super) const EDITED: Self = Self::Ours { doubtful: None, is_edited: true, is_stopped: false };
 
     /// Returns this agent's state as its command has left it.
     pub(super) fn ours(doubtful: Option<Print>) -> Self {
-        Self::Ours { doubtful, is_edited: false }
+        Self::Ours { doubtful, is_edited: false, is_stopped: false }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The mark next to the state's path, which records the state's name and its last writer.
 //!
 //! An agent writes the mark before it claims the name, when it writes a version to the path, and when its command has
-//! exited. [`Mark::judge`] compares the mark with the cluster. A restarted agent thus knows whether its local state
-//! is newer than the newest version, or has been superseded by another node.
+//! exited. [`decide`](super::decide) compares the mark with the cluster. A restarted agent thus knows whether its local
+//! state is newer than the newest version, or has been superseded by another node.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 use serde::{Deserialize, Serialize};
 
-use super::event::{Here, Print, Seen};
+use super::event::{Print, Seen};
 
 /// The content of a mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,22 +76,6 @@ pub enum Held {
     Finished,
 }
 
-/// The content that a driver found at the path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
-    /// Nothing, or an empty directory.
-    Nothing,
-    /// A state.
-    State {
-        /// The state's digest. `None` if it could not be read.
-        digest: Option<Digest>,
-        /// The state's fingerprint.
-        print: Print,
-        /// Whether it is a directory without a visible entry.
-        is_bare: bool,
-    },
-}
-
 impl Mark {
     /// Returns a mark without pins or fingerprints.
     pub fn new(name: Name, epoch: Epoch, held: Held) -> Self {
@@ -110,36 +94,6 @@ impl Mark {
         }
     }
 
-    /// Returns the origin of the state at the path. `newest` is the digest of the newest version.
-    pub fn judge(mark: Option<&Self>, found: Found, seen: Option<&Seen>, newest: Option<Digest>) -> Here {
-        let Found::State { digest, print, is_bare } = found else { return Here::Nothing };
-        if digest.is_some() && digest == newest {
-            return Here::Newest;
-        }
-        let Some(mark) = mark else { return Here::Foreign };
-        if mark.snapshot == Some(print.content) {
-            return Here::Copy;
-        }
-        let superseded =
-            if seen.is_some_and(|seen| mark.is_saved(print, seen)) { Here::Copy } else { Here::Outdated };
-        if mark.held == Held::Copy {
-            return if digest.is_some() && digest == mark.digest { Here::Copy } else { superseded };
-        }
-        if seen.is_some_and(|seen| !mark.is_current(seen)) {
-            return superseded;
-        }
-        match mark.left.filter(|left| left.content != print.content && newest.is_some()) {
-            // `rm -r DIR/*` leaves the hidden files.
-            Some(left) if is_bare && !left.is_bare => Here::Outdated,
-            Some(_) => Here::EDITED,
-            None => Here::Ours {
-                doubtful: (mark.held == Held::Running).then_some(print),
-                // Without a saved stop, the command or a person may have removed the visible entries.
-                is_edited: is_bare && mark.left.is_none() && newest.is_some(),
-            },
-        }
-    }
-
     /// Returns whether the state with this fingerprint was saved as a version, or loaded from one. A name that was removed
     /// or restored since may have lost that version.
     pub fn is_saved(&self, print: Print, seen: &Seen) -> bool {
@@ -148,7 +102,7 @@ impl Mark {
     }
 
     /// Returns whether no other node has owned the name since the mark was written.
-    fn is_current(&self, seen: &Seen) -> bool {
+    pub(super) fn is_current(&self, seen: &Seen) -> bool {
         let same = self.epoch == seen.epoch && (seen.ours || seen.owner.is_none());
         same || self.claiming && self.epoch.next() == seen.epoch && seen.ours
     }

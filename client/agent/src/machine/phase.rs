@@ -23,8 +23,9 @@ use super::observed::Observed;
 use super::role::Role;
 use super::running::Running;
 use super::saving::Saving;
-use super::settings::Settings;
+use super::settings::{Capture, Settings};
 use super::standby::Standby;
+use super::start::{Circumstances, Promotion};
 use super::takeover::TakeoverTimer;
 use super::transition::{Next, Transition};
 
@@ -172,6 +173,20 @@ impl Machine {
     /// Returns the registration of the name that the agent has last seen or made.
     pub fn segment(&self) -> Option<SegmentId> {
         self.memory.segment
+    }
+
+    /// Returns the machine's part of the facts for a decision about the state at the path.
+    pub fn circumstances(&self) -> Circumstances {
+        let promotion = match &self.phase {
+            Phase::Standby(standby) if standby.is_resumed() => Some(Promotion::Resumed),
+            Phase::Standby(_) if self.settings.managed => Some(Promotion::Fresh),
+            _ => None,
+        };
+        Circumstances {
+            promotion,
+            unsaved_stop: self.memory.unsaved_stop.map(|stop| stop.content),
+            begins_synced: self.settings.capture == Capture::Sync && self.owned().is_none(),
+        }
     }
 
     /// Returns the role to report to a cluster manager.

@@ -118,6 +118,10 @@ impl Standby {
         self.promoted
     }
 
+    pub(super) fn is_resumed(&self) -> bool {
+        self.resumed
+    }
+
     /// Returns whether other standbys should leave the name to this one.
     pub(super) fn is_returning(&self) -> bool {
         self.promoted && self.has_own_files && !self.is_barred
@@ -168,11 +172,7 @@ impl Standby {
                 self.claim(context, Some(epoch), here);
             }
             (StandbyStep::Claiming(if_epoch, here), Event::Claimed { epoch, head, .. }) => {
-                let here = match here {
-                    // The files were judged while the name was missing, and must not replace this version (R3).
-                    Here::Ours { .. } if if_epoch.is_none() && head.is_some() => Here::Outdated,
-                    here => here,
-                };
+                let here = if if_epoch.is_none() { here.after_registration(head.is_some()) } else { here };
                 if matches!(here, Here::Ours { .. }) {
                     context.memory.set_claimed(epoch);
                     context.write();
@@ -251,7 +251,11 @@ impl Standby {
     fn seen(mut self, context: &mut Context<'_>, seen: Option<Seen>, here: Here) -> Next<Self> {
         self.failing_since = None;
         self.backoff.reset();
-        let here = if context.settings.managed { self.under_manager(seen.as_ref(), here) } else { here };
+        let is_resumable = matches!(here, Here::Ours { .. }) || seen.as_ref().is_some_and(|seen| seen.ours);
+        if self.resumed && !is_resumable {
+            // There is neither a state to save nor an ownership to release.
+            (self.resumed, self.promoted) = (false, false);
+        }
         if let Some(order) = self.leaving.take_if(|_| !self.resumed) {
             return self.leave(context, order);
         }
@@ -288,21 +292,6 @@ impl Standby {
             }
         }
         Next::Stay(self)
-    }
-
-    /// Reclassifies the state at the path under a cluster manager. A promotion starts from the newest version, not
-    /// from state left by a crash. The exceptions are the first state, and the state after only the agent was killed.
-    fn under_manager(&mut self, seen: Option<&Seen>, here: Here) -> Here {
-        let is_new = seen.is_none_or(|seen| seen.head.is_none());
-        match here {
-            Here::Ours { .. } if is_new || self.resumed => Here::ours(None),
-            Here::Ours { .. } => Here::Outdated,
-            here => {
-                // If this node still owns the name, it has to release it.
-                self.promoted &= seen.is_some_and(|seen| seen.ours) || !std::mem::take(&mut self.resumed);
-                here
-            }
-        }
     }
 
     /// Returns when an agent without state may register a name that has no version.

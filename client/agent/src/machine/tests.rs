@@ -40,48 +40,6 @@ fn golden_scripts() {
     assert!(wrong.is_empty(), "{} scripts differ (UPDATE=1 rewrites them)\n{}", wrong.len(), wrong.join("\n"));
 }
 
-#[test]
-fn saved_last_state_is_a_copy_only_while_its_version_can_exist() {
-    let left = Some(Left { segment: SEGMENT, epoch: Epoch(1), content: 7, is_bare: false });
-    let mark = Mark { left, ..Words(&["mark=finished"]).mark().unwrap() };
-    let seen = Words(&["epoch=2", "owner=n2", "head=9"]).seen().unwrap();
-    let judge = |content, seen: Seen| {
-        let found = Found::State { digest: None, print: Print { file: 1, content, sure: true }, is_bare: false };
-        Mark::judge(Some(&mark), found, Some(&seen), None)
-    };
-    assert_eq!(judge(7, seen.clone()), Here::Copy);
-    assert_eq!(judge(8, seen.clone()), Here::Outdated);
-    assert_eq!(judge(7, Seen { segment: SegmentId(uuid::Uuid::nil()), ..seen.clone() }), Here::Outdated);
-    assert_eq!(judge(7, Seen { epoch: seen.epoch.next_generation(), ..seen }), Here::Outdated);
-}
-
-#[test]
-fn directory_that_has_lost_its_visible_entries_during_a_stop_is_outdated() {
-    let seen = Words(&["epoch=1", "head=9"]).seen().unwrap();
-    let judge = |was_bare, content, is_bare| {
-        let left = Some(Left { segment: SEGMENT, epoch: Epoch(1), content: 7, is_bare: was_bare });
-        let mark = Mark { left, ..Words(&["mark=finished"]).mark().unwrap() };
-        let found = Found::State { digest: None, print: Print { file: 1, content, sure: true }, is_bare };
-        Mark::judge(Some(&mark), found, Some(&seen), Some(Digest([7; 32])))
-    };
-    assert_eq!(judge(false, 8, true), Here::Outdated);
-    assert_eq!(judge(false, 8, false), Here::EDITED);
-    assert_eq!(judge(true, 8, true), Here::EDITED);
-    assert_eq!(judge(true, 7, true), Here::ours(None));
-}
-
-#[test]
-fn directory_without_visible_entries_after_a_crash_counts_as_edited() {
-    let seen = Words(&["epoch=1", "head=9"]).seen().unwrap();
-    let mark = Words(&["mark=running"]).mark().unwrap();
-    let print = Print { file: 1, content: 8, sure: true };
-    for is_bare in [false, true] {
-        let found = Found::State { digest: None, print, is_bare };
-        let here = Mark::judge(Some(&mark), found, Some(&seen), Some(Digest([7; 32])));
-        assert_eq!(here, Here::Ours { doubtful: Some(print), is_edited: is_bare });
-    }
-}
-
 #[derive(Default)]
 struct Script {
     machine: Option<Machine>,
@@ -297,7 +255,8 @@ impl Words<'_> {
             "foreign" => Here::Foreign,
             "finished" => Here::ours(None),
             "edited" => Here::EDITED,
-            "bare" => Here::Ours { doubtful: self.print(), is_edited: true },
+            "bare" => Here::Ours { doubtful: self.print(), is_edited: true, is_stopped: false },
+            "stopped" => Here::Ours { doubtful: None, is_edited: false, is_stopped: true },
             "doubtful" => Here::ours(self.print().or(Some(Print { file: 1, content: 1, sure: true }))),
             other => panic!("{other}"),
         }

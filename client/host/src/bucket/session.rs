@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cairn_client_agent::driver::{AgentConfig, REQUEST_MAX};
-use cairn_client_agent::machine::Topic;
+use cairn_client_agent::machine::{Lineage, Topic};
 use cairn_client_protocol::api::history::{HistoryStatus, ShowHistory, TakeOptions, Taken};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
@@ -17,8 +17,7 @@ use cairn_store::segment::{Kind, Version};
 use sd_notify::NotifyState;
 use tokio::time::sleep;
 
-use super::lineage::Lineage;
-use super::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
+use super::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, lineage, with_hint};
 use crate::linux::End;
 use crate::local_node::Home;
 use crate::note::Notes;
@@ -127,7 +126,7 @@ impl<'a> Session<'a> {
     async fn begin(&self) -> Result<Lineage, Report> {
         let Self { config, state, notes, options, .. } = self;
         let client = self.node.client(config.settings.timeout.unwrap_or(TAKE_TIMEOUT));
-        let offline = Lineage::read(state).map(|lineage| lineage.segment).filter(|_| !options.standby);
+        let offline = lineage::read(state).map(|lineage| lineage.segment).filter(|_| !options.standby);
         let taken = take(&client, config, TakeOptions { offline, ..*options }, notes).await.map_err(with_hint)?;
         let taken = taken.ok_or_else(|| Report::internal("the embedded node has no history"))?;
         if taken.head == Version::NONE {
@@ -139,7 +138,7 @@ impl<'a> Session<'a> {
             };
             notes.say(Topic::Waiting, None, None, text);
         }
-        Ok(Lineage::follow(state, &taken).map_err(Fault::from)?)
+        Ok(lineage::follow(state, &taken).map_err(Fault::from)?)
     }
 
     /// Reports the uploads, until another machine has the history or the node has lost its directory.
@@ -168,7 +167,7 @@ impl<'a> Session<'a> {
             };
             self.report(status.as_ref().map_or_else(|error| Some(error.to_string()), trouble));
             if let Ok(status) = &status {
-                lineage.advance(self.state, status.head).await;
+                lineage::advance(lineage, self.state, status.head).await;
             }
             let upkeep_failure = status.ok().and_then(|status| status.upkeep_failure);
             if let Some(why) = upkeep_failure.as_ref().filter(|_| !has_reported_upkeep) {
@@ -191,7 +190,7 @@ impl<'a> Session<'a> {
     async fn release(&self, lineage: &mut Lineage) -> Result<bool, Error> {
         let client = self.node.client(self.config.settings.last_save);
         let HistoryStatus { head, is_claimed, .. } = self.status(&client).await?;
-        lineage.advance(self.state, head).await;
+        lineage::advance(lineage, self.state, head).await;
         if self.is_behind.load(Ordering::Relaxed) {
             self.notes.say(Topic::Waiting, None, None, "waiting for the last upload; a further signal gives it up");
         }
@@ -231,7 +230,7 @@ pub(crate) async fn import(
     let client = home.local.with_timeout(config.settings.timeout.unwrap_or(TAKE_TIMEOUT));
     let options = TakeOptions { only_import: true, standby: config.settings.standby, ..TakeOptions::default() };
     match take(&client, config, options, notes).await {
-        Ok(Some(taken)) => Ok(Lineage::follow(state, &taken).map(drop).map_err(Fault::from)?),
+        Ok(Some(taken)) => Ok(lineage::follow(state, &taken).map(drop).map_err(Fault::from)?),
         Err(error) if matches!(error.code, Code::Conflict | Code::Corrupt) => Err(error.into()),
         // An older node lacks the request. A newer one checks again before it registers the name.
         Ok(None) | Err(_) => Ok(()),
