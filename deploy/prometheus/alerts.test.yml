@@ -98,6 +98,8 @@ tests:
       - { series: 'cairn_global_backlog_seconds{job="a", instance="n1"}', values: 1x6 }
       - { series: 'cairn_global_unarchived_seconds{job="a", instance="n1"}', values: 3601+60x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="bypass"}', values: 1x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="covered_path"}', values: 20x6 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="unused_files"}', values: 21x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="no_version"}', values: 2x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="moved_aside"}', values: 3x6 }
       - { series: 'cairn_apps_warnings{job="a", instance="n1", type="fragile_quorum"}', values: 4x6 }
@@ -130,6 +132,16 @@ tests:
         exp_alerts:
           - exp_labels: { job: a, severity: warning }
             exp_annotations: { summary: "Applications whose files were changed during a stop: 10. See `cairn apps`." }
+      - alertname: CairnAppCoveredPath
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations: { summary: "Applications whose path no longer leads to their files: 20. See `cairn apps`." }
+      - alertname: CairnAppUnusedFiles
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications with files that no agent uses: 21. See `cairn apps`." }
       - alertname: CairnAppMovedAside
         eval_time: 0m
         exp_alerts:

@@ -139,6 +139,19 @@ groups:
         annotations:
           summary: "Applications under --sync that hardly ever sync: {{ $value }}. See `cairn apps`."
 
+      - alert: CairnAppCoveredPath
+        expr: max by (job) (cairn_apps_warnings{type="covered_path"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Applications whose path no longer leads to their files: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppUnusedFiles
+        expr: max by (job) (cairn_apps_warnings{type="unused_files"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications with files that no agent uses: {{ $value }}. See `cairn apps`."
+
       - alert: CairnAppUnfenced
         expr: max by (job) (cairn_apps_warnings{type="unfenced"}) > 0
         for: 5m

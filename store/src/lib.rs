@@ -2,7 +2,8 @@
 //!
 //! - basic types, one per file: [`name`], [`id`], [`time`], [`digest`], [`patch`], [`segment`], [`attributes`], [`lease`],
 //!   [`archive`] (global storage), [`node`], [`access`] (keys and rights), [`steering`] (rules and orders),
-//!   [`application`] (names with agents), [`safety`] (their safety pins), [`commit_log`] (the fsyncs of `--sync`);
+//!   [`application`] (names with agents), [`branch`] (the descent of their files), [`safety`] (their safety pins),
+//!   [`commit_log`] (the fsyncs of `--sync`);
 //! - [`level`]: the commands, rules and formats that a cluster may use during an upgrade;
 //! - [`meta`]: the replicated state machine. Only its commands change the state;
 //! - [`plan`]: every decision (where to place copies, whether enough are durable, which holder to try first) as a
@@ -12,7 +13,7 @@
 //! - [`disk`]: a node's data directory, on a replaceable file system;
 //! - [`proc`]: the kernel's `/proc`, for all crates.
 //!
-//! The rules R1 to R25 are defined in `ARCHITECTURE.md`.
+//! The rules R1 to R28 are defined in `ARCHITECTURE.md`.
 //!
 //! `meta` and `plan` import only the basic types, iterate only over ordered maps, and take time, liveness and
 //! randomness as arguments. As a result, every node that applies the same log reaches the same state, and any
@@ -22,6 +23,7 @@ pub mod access;
 pub mod application;
 pub mod archive;
 pub mod attributes;
+pub mod branch;
 pub mod commit_log;
 pub mod crash;
 pub mod digest;

@@ -4,6 +4,7 @@ mod apps;
 mod attributes;
 mod bad_agents;
 mod cgroups;
+mod evidence;
 mod failover;
 mod freezes;
 mod given_files;

@@ -5,13 +5,14 @@
 //!
 //! - `agent`: the configuration, and the values that operations share; `slot`: a pending operation;
 //! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease; `scrub`: verifies a standby's files;
-//! - `evidence`: collects the facts for the decision at a start;
-//! - `saver`: saves the state; `task`: moves and rollbacks that operators order;
+//! - `evidence`: collects the facts for the decision at a start; `branch`: records them for the next one;
+//! - `saver`: saves the state, or a `snapshot`; `task`: moves and rollbacks that operators order;
 //! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
 //! - `outage`: finds a deputy when the agent's own node cannot save, and notices its replacement.
 
 mod agent;
+mod branch;
 mod commit_log;
 mod evidence;
 mod fsyncs;
@@ -22,6 +23,7 @@ mod reports;
 mod saver;
 mod scrub;
 mod slot;
+mod snapshot;
 mod task;
 mod versions;
 
@@ -354,11 +356,12 @@ impl<'a, H: Host> Driver<'a, H> {
             self.replies.push_back(Event::NotStarted(format!("{fault}{hint}")));
             return Ok(());
         }
+        branch::on_start(self.agent);
         self.follower.set_used().await;
         self.saver.begin_run(version).await;
         // If the lease is already lost, the keeper reports that as the next event.
         let Some(terms) = self.keeper.as_ref().and_then(Keeper::terms) else {
-            host.unmount().await;
+            self.end_run().await;
             return Ok(());
         };
         self.command = Some(host.start(epoch, version, terms).await?);
@@ -439,6 +442,7 @@ impl<'a, H: Host> Driver<'a, H> {
         if keeper.is_some() {
             self.keeper = keeper;
         }
+        self.follower.record_ancestry(&event).await;
         let (version, digest) = match event {
             Event::Claimed { head, .. } => (head, self.follower.digest_of(head).await),
             Event::Received { version, digest, .. } => (version, digest),
@@ -481,6 +485,7 @@ impl<'a, H: Host> Driver<'a, H> {
         self.saver.seal_log();
         self.checking.cancel();
         self.mount.cancel();
+        branch::before_unmount(self.agent).await;
         self.agent.host.unmount().await;
     }
 }

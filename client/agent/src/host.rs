@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use super::machine::{Action, Cut, Ended, Event, Look, Machine, Mark, Note, OtherWriter, Print};
+use super::machine::{Action, Cut, Ended, Event, KnownCluster, Look, Machine, Mark, Note, OtherWriter, Print};
 
 /// Returns whether a hung disk keeps the agent from both saving and handing over.
 pub type StuckCheck = Box<dyn Fn() -> bool + Send + Sync>;
@@ -44,6 +44,12 @@ pub trait Host: Processes + StateFiles + StateScrub + StateCapture + StateMount 
 
     /// Returns the name of the local node.
     fn node(&self) -> &NodeName;
+
+    /// Returns the local node's cluster.
+    fn cluster(&self) -> KnownCluster;
+
+    /// Returns whether a node of another cluster still replies at one of its recorded endpoints.
+    async fn is_alive(&self, cluster: &KnownCluster) -> bool;
 
     /// Returns whether the local node has lost the data directory that it had at the agent's start. May block if that
     /// directory hangs.
@@ -187,6 +193,12 @@ pub trait StateFiles {
     /// Returns whether the state is a *bare* directory: the names of all its entries start with a dot.
     fn is_bare(&self) -> bool;
 
+    /// Returns a number that changes when the directory is replaced, or `None` if the state is no directory.
+    fn directory_id(&self) -> Option<u64>;
+
+    /// Checks that the path still leads to the files on which the agent has started. The agent's mount must be removed.
+    fn check_uncovered(&self) -> Result<(), Fault>;
+
     /// Returns the size in bytes, if it is known without reading the state.
     fn size(&self) -> Option<u64>;
 
@@ -208,7 +220,8 @@ pub trait StateFiles {
     /// Reads the mark. Returns `None` if it is missing or damaged.
     fn read_mark(&self) -> Option<Mark>;
 
-    /// Writes the mark durably.
+    /// Writes the mark durably, unless the path is [covered](Self::check_uncovered). An abandoned write must not take
+    /// effect after a later one.
     async fn write_mark(&self, mark: &Mark) -> Result<(), Fault>;
 
     /// Moves the state aside, and returns its new path. Unless it `is_foreign`, it is deleted once it is old.

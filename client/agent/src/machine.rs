@@ -24,11 +24,13 @@
 //!   be half-written.
 //! - `restarts`: when to restart a failed command, and from which state. `fall_back`: whether it may go back to an
 //!   older version. `health`: when it counts as failed.
-//! - [`Mark`]: the file next to the state that records its origin. [`decide`]: which files a command starts on.
+//! - [`Mark`]: the file next to the state that records its origin. [`Ancestry`]: the versions that the state has
+//!   passed. [`decide`]: which files a command starts on.
 //! - [`Observed`]: the facts about the command that operators see. [`Proof`]: the writes that are certainly saved.
 
 mod abandoning;
 mod action;
+mod ancestry;
 mod capture;
 mod changes;
 mod checkpoints;
@@ -65,8 +67,11 @@ mod turn;
 mod up;
 
 pub use action::{Action, Exit, Note, Topic};
+pub use ancestry::{Ancestry, Descent, Head, KnownCluster, Outline};
 pub use changes::Status;
-pub use event::{Cut, Ended, Event, Here, Lease, Look, Open, Order, OtherWriter, Print, Seen, Task, Unsaved, Writer};
+pub use event::{
+    Cut, Ended, Event, Here, Lease, Look, Open, Order, OtherWriter, Print, Refusal, Seen, Task, Unsaved, Writer,
+};
 pub use fall_back::{History, Kept};
 pub use mark::{Held, Left, Mark};
 pub use observed::Observed;
@@ -75,4 +80,4 @@ pub use phase::Machine;
 pub use proof::Proof;
 pub use role::Role;
 pub use settings::{Capture, Settings};
-pub use start::{Circumstances, Facts, Files, Lineage, Promotion, decide};
+pub use start::{Circumstances, Facts, Files, Lineage, Orphan, Promotion, decide};

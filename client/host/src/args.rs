@@ -151,7 +151,7 @@ pub struct RunArgs {
     /// Time that the application may need after each start before it passes a health check: at most 24h.
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = grace)]
     pub(crate) health_start: Duration,
-    /// Use the state at PATH even if it was saved under another name.
+    /// Use the state at PATH even if it is left from another name, a removed name or another cluster.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -6,16 +6,18 @@
 //! - `signals`: turns signals into orders; `managed`: the agent under a cluster manager, which sends orders through a
 //!   socket;
 //! - `workload`: the processes that use the state; `hook`: user-supplied commands;
-//! - `state`: the state path and its marker file; `capture`: reads the state into `staging`;
+//! - `state`: the state path; `mark_file`: writes its mark; `anchor`: notices that the path leads elsewhere;
+//! - `capture`: reads the state into `staging`;
 //! - `volatile`: marks a state whose fsyncs have not reached its disk; `damage`: the write errors of that disk;
 //! - `local_node`: the local node; `startup`: waits for it; `hang`: notices that its disk hangs;
-//!   `nested`: protects the state of another agent;
+//!   `nested`: protects the state of another agent; `peers`: the other nodes of this cluster and of a former one;
 //! - `bucket`: `--to`, with an embedded node in place of a cluster;
 //! - `note`, `status`: reports to the user and the node; `sync_habit`: finds a command that rarely syncs.
 //!
 //! The last save is followed by a search for other writers, which can refuse a move or a release. A write error that the
 //! agent's own sync receives makes the files volatile (R23), and ends the ownership without another save.
 
+mod anchor;
 pub mod args;
 pub mod bucket;
 mod capture;
@@ -25,8 +27,10 @@ pub mod hook;
 pub mod linux;
 pub mod local_node;
 pub mod managed;
+mod mark_file;
 mod nested;
 pub mod note;
+mod peers;
 pub mod program;
 mod signals;
 mod staging;
@@ -140,6 +144,8 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             fall_back: args.fall_back,
             hand_over_after: args.hand_over_after.0,
             heartbeat: hooks.heartbeat.is_some(),
+            accepts_orphans: args.force,
+            waits_if_refused: std::env::var_os("NOTIFY_SOCKET").is_some(),
             ..Settings::default()
         };
         let config =

@@ -1,49 +1,47 @@
 //! The [`Host`] on Linux: this machine's files and clock, and the processes of a [`Workload`].
 
 mod cuts;
+mod files;
 mod scrub;
 
 use std::cell::Cell;
-use std::fs::{self, DirEntry};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use cairn_client_agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
 use cairn_client_agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles, StuckCheck};
-use cairn_client_agent::machine::{Capture, Event, Exit, Held, Left, Machine, Mark, Note, Print, Topic};
+use cairn_client_agent::machine::{Capture, Event, Exit, Held, KnownCluster, Left, Machine, Mark, Note, Topic};
 use cairn_client_files::replaced::{self, Replaced};
 use cairn_client_files::tree::Owner;
 use cairn_client_guard::child::Program;
 use cairn_client_guard::pauser::PausedTime;
-use cairn_client_protocol::api::{Code, Error, Loaded};
+use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::{Cause, Fault};
 use cairn_client_protocol::lease::{Alarm, Moment, Term};
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::deliver::InPlace;
-use cairn_client_requests::load::LoadOptions;
 use cairn_client_terminal::report::Report;
-use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 use cairn_store::node::NodeName;
-use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::segment::{Epoch, Version};
 use futures::future::BoxFuture;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
+use super::capture::StateReader;
 use super::capture::cutter::CaptureSetup;
 use super::capture::log_thread::LogThread;
 use super::capture::method::{self, CaptureMethod, Context};
-use super::capture::{StateReader, side_file};
 use super::damage::Damage;
 use super::hang::HangWatch;
 use super::hook::{HookCommands, Hooks};
 use super::local_node::{Home, guard_lock};
-use super::nested::check_replaceable;
+use super::mark_file::MarkFile;
 use super::note::Notes;
+use super::peers::Peers;
 use super::staging::StagingArea;
 use super::state::StatePath;
 use super::status::StatusReporter;
@@ -88,7 +86,7 @@ async fn mark_copy<W: Workload>(host: &LinuxHost<'_, W>) {
         mark.left = Some(Left { segment, epoch, content: print.content, is_bare: host.is_bare() });
     }
     if mark != before
-        && let Err(fault) = host.state.write_mark(&mark)
+        && let Err(fault) = host.mark.write(&mark).await
     {
         tracing::warn!("{fault}");
     }
@@ -103,6 +101,7 @@ pub async fn run_agent(
 ) -> Result<End, Report> {
     let Application { workload, hooks, pause_max, owner } = application;
     let client = home.client(REQUEST_MAX).await?;
+    let peers = Peers::new(home.cluster, client.clone());
     let paused = Arc::<PausedTime>::default();
     let hangs = HangWatch::new(home.spool.dir(), state.path());
     let staging = Arc::new(StagingArea::new(&home.spool, hangs.clone(), &state));
@@ -140,6 +139,7 @@ pub async fn run_agent(
         home.spool.dir(),
         context.hangs.clone(),
         &config,
+        &state,
         &workload,
         context.reader.pauser(),
         Arc::downgrade(&method),
@@ -150,6 +150,8 @@ pub async fn run_agent(
         context,
         method,
         log_thread: Cell::default(),
+        mark: MarkFile::new(&state),
+        peers,
         volatile: VolatileMarker::new(&state),
         damage,
         staging,
@@ -169,6 +171,7 @@ pub async fn run_agent(
         exit = driver::run(&host, config, orders) => exit,
         never = host.context.hangs.keep_probing() => match never {},
         never = host.context.client.learn_endpoints(&home.node), if !is_managed => match never {},
+        never = host.peers.keep_learning(&home.node) => match never {},
     };
     // A patch that ended with this process would leave the path torn.
     host.context.output.until_idle().await;
@@ -193,6 +196,8 @@ struct LinuxHost<'a, W> {
     method: Arc<dyn CaptureMethod>,
     /// `None` while it works, and before the first commit log.
     log_thread: Cell<Option<LogThread>>,
+    mark: MarkFile,
+    peers: Peers,
     volatile: VolatileMarker,
     damage: Damage,
     workload: W,
@@ -241,6 +246,14 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
 
     fn node(&self) -> &NodeName {
         &self.home.node
+    }
+
+    fn cluster(&self) -> KnownCluster {
+        self.peers.cluster()
+    }
+
+    async fn is_alive(&self, cluster: &KnownCluster) -> bool {
+        self.peers.is_alive(cluster).await
     }
 
     fn is_node_replaced(&self) -> bool {
@@ -341,106 +354,5 @@ impl<W: Workload> Processes for LinuxHost<'_, W> {
             }
             checked => checked,
         }
-    }
-}
-
-impl<W: Workload> StateFiles for LinuxHost<'_, W> {
-    fn kind(&self) -> Option<Kind> {
-        self.state.kind()
-    }
-
-    fn is_blank(&self) -> bool {
-        self.state.is_blank()
-    }
-
-    fn is_bare(&self) -> bool {
-        let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
-        fs::read_dir(self.state.path()).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
-    }
-
-    fn size(&self) -> Option<u64> {
-        self.state.size()
-    }
-
-    fn has_log(&self) -> bool {
-        self.state.has_log()
-    }
-
-    async fn print(&self) -> Option<Print> {
-        self.context.output.until_idle().await;
-        self.state.look().await
-    }
-
-    async fn digest(&self) -> Option<Digest> {
-        // A state that may change at any moment, or is not on its disk, must not be taken for a copy of a version.
-        if W::OUTLIVES_AGENT || self.volatile.exists() { None } else { self.state.digest().await }
-    }
-
-    async fn is_as_loaded(&self) -> bool {
-        self.state.is_as_loaded().await
-    }
-
-    async fn forget_delivered(&self) {
-        self.context.output.forget().await;
-    }
-
-    fn read_mark(&self) -> Option<Mark> {
-        self.state.read_mark()
-    }
-
-    async fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
-        let (state, mark) = (self.state.clone(), mark.clone());
-        Ok(tokio::task::spawn_blocking(move || state.write_mark(&mark)).await.unwrap_or(Ok(()))?)
-    }
-
-    fn put_aside(&self, is_foreign: bool) -> Result<Option<PathBuf>, Fault> {
-        let path = self.state.path();
-        self.workload.vacate()?;
-        check_replaceable(path)?;
-        let aside =
-            if is_foreign || W::KEEPS_REPLACED { replaced::keep_aside(path) } else { replaced::put_aside(path) }?;
-        self.status.add_moved_aside(aside.clone());
-        Ok(aside)
-    }
-
-    fn give_up_saved(&self) -> Result<(), Fault> {
-        Ok(self.state.give_up_saved(&self.replaced)?)
-    }
-
-    fn put_logs_aside(&self) -> Result<Vec<(PathBuf, PathBuf)>, Fault> {
-        let mut moved = Vec::new();
-        for log in side_file::logs_of(self.state.path()) {
-            moved.extend(replaced::put_aside(&log)?.map(|aside| (log, aside)));
-        }
-        self.status.add_moved_aside(moved.iter().map(|(_, aside)| aside.clone()));
-        Ok(moved)
-    }
-
-    fn make_room(&self, size: u64) -> Result<(), Fault> {
-        // A patch needs little room. If the whole version is loaded instead and does not fit, the next attempt makes room.
-        Ok(replaced::make_room(self.state.path(), if self.context.output.has_version() { 0 } else { size })
-            .map(drop)?)
-    }
-
-    async fn load(&self, client: &Client, options: LoadOptions) -> Result<Loaded, Fault> {
-        let is_to_path = options.output.is_some();
-        if is_to_path {
-            self.workload.vacate()?;
-            // A directory that is still as it was loaded has no other agent's lock in it.
-            if !self.context.output.has_version() {
-                let path = self.state.path().to_owned();
-                tokio::task::spawn_blocking(move || check_replaceable(&path)).await.unwrap_or(Ok(()))?;
-            }
-            self.context.reader.end_series().await;
-        }
-        let loaded = client
-            .clone()
-            .loading_as(self.owner)
-            .load_in_place(options, &self.replaced, &self.context.output)
-            .await?;
-        if is_to_path {
-            self.set_durable();
-        }
-        Ok(loaded)
     }
 }

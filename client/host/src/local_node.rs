@@ -38,7 +38,7 @@ pub struct Home {
     pub(crate) local: Client,
     /// The key file of a node that has no links to it.
     key: Option<PathBuf>,
-    cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
 }
 
 impl Home {
@@ -140,11 +140,13 @@ impl Home {
         })
     }
 
-    /// Takes the lock that allows only one agent per state path, across all nodes.
+    /// Takes the lock that allows only one agent per state path, across all nodes. From then on, the path must stay in
+    /// the directory of that lock.
     pub fn lock_state(&self, state: &StatePath) -> Result<Lock, Report> {
         let path = state.hidden(LOCK_SUFFIX);
         let hint = "give this user write access to the directory that contains the state";
         let taken = Lock::take(&path).map_err(|error| unusable("lock", &path, &error, hint))?;
+        state.set_anchor();
         taken.ok_or_else(|| {
             let message = format!("another agent is already using the state at {}", state.path().display());
             Error::new(Code::Conflict, message).hint("use a separate path for each agent").into()

@@ -1,15 +1,15 @@
-//! The state path and the marker file next to it.
+//! The state path and the mark next to it.
 
+mod fingerprint;
 mod selected;
 
-use std::fs::{self, DirEntry, Metadata, OpenOptions};
+use std::fs::{self, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::ops::ControlFlow;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use cairn_client_agent::machine::{Mark, Print};
 use cairn_client_cut::Source;
@@ -18,7 +18,6 @@ use cairn_client_files::sibling;
 use cairn_client_files::source::SourceFile;
 use cairn_client_files::sqlite::{self, is_database};
 use cairn_client_files::synced::MARK_SUFFIX;
-use cairn_client_files::tree::ENTRIES_MAX;
 use cairn_client_files::tree::sync::sync_tree;
 use cairn_client_files::tree::{self, Selection, pack_with, walk_selected};
 use cairn_client_mount as mount;
@@ -30,9 +29,7 @@ use cairn_store::disk::{open_regular, read_text};
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
-/// Allowance for the file system's coarse clock. A file written more recently can be written again without its
-/// timestamps changing.
-const TICK: Duration = Duration::from_millis(50);
+use super::anchor::Anchor;
 
 /// The fingerprint of a state that cannot be read. Its save will report the error.
 pub(crate) const UNREADABLE: Print = Print { file: 0, content: 0, sure: false };
@@ -45,6 +42,7 @@ pub struct StatePath {
     is_folder: bool,
     /// The entries of a directory that belong to the state.
     selection: Selection,
+    anchor: Anchor,
 }
 
 impl StatePath {
@@ -105,7 +103,7 @@ impl StatePath {
             }
             Err(error) => return Err(failed("use", &path, &error, "choose another path")),
         }
-        Ok(Self { path, is_folder, selection: Selection::default() })
+        Ok(Self { path, is_folder, selection: Selection::default(), anchor: Anchor::default() })
     }
 
     /// Creates the missing directory, if the path was given with a trailing slash.
@@ -135,8 +133,29 @@ impl StatePath {
         &self.path
     }
 
+    /// Records the directory in which the path must stay.
+    pub(crate) fn set_anchor(&self) {
+        self.anchor.set(&self.path);
+    }
+
+    /// Checks that the hidden siblings are still in that directory.
+    pub(crate) fn check_folder(&self) -> Result<(), FileFault> {
+        self.anchor.check_folder(&self.path)
+    }
+
+    /// Also checks that nothing is mounted on the path itself.
+    pub(crate) fn check_uncovered(&self) -> Result<(), FileFault> {
+        self.anchor.check(&self.path)
+    }
+
+    /// Returns a number that changes when the directory is replaced, or `None` if the state is no directory.
+    pub(crate) fn directory_id(&self) -> Option<u64> {
+        fingerprint::directory_id(&self.path)
+    }
+
     /// Checks that the state can be saved. The command may have replaced it with a symlink.
     pub(crate) fn check(&self) -> Result<(), FileFault> {
+        self.check_uncovered()?;
         match fs::symlink_metadata(&self.path) {
             Ok(there) if !there.is_file() && !there.is_dir() => {
                 let message = format!("{} is neither a file nor a directory", self.path.display());
@@ -214,7 +233,7 @@ impl StatePath {
     /// Works like [`StatePath::look`], and blocks. Unless the state has a selection, passes each regular file inside it to
     /// `on_file`, with its relative path.
     pub(crate) fn print(&self, on_file: &mut dyn FnMut(&[u8], &Metadata)) -> Option<Print> {
-        match print(&self.path, &self.selection, on_file) {
+        match fingerprint::print(&self.path, &self.selection, on_file) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             found => Some(found.unwrap_or(UNREADABLE)),
         }
@@ -282,6 +301,11 @@ impl StatePath {
         read_mark_of(&self.path)
     }
 
+    /// Returns whether there is a mark that cannot be read.
+    pub(crate) fn has_unreadable_mark(&self) -> bool {
+        self.mark_path().symlink_metadata().is_ok() && self.read_mark().is_none()
+    }
+
     /// Returns the name that the state belongs to, if it is not `name`.
     pub(crate) fn other_name(&self, name: &Name) -> Option<Name> {
         self.read_mark().map(|mark| mark.name).filter(|other| other != name)
@@ -304,6 +328,7 @@ impl StatePath {
 
     /// Durably replaces a hidden sibling with a line of JSON.
     pub(crate) fn write_beside(&self, end: &str, value: &impl serde::Serialize) -> Result<(), FileFault> {
+        self.check_folder()?;
         let (path, draft) = (self.hidden(end), self.hidden(&format!("{end}-new")));
         let failed = |error: &io::Error| FileFault::new("write", &path, error);
         let text = serde_json::to_string(value).map_err(|error| failed(&error.into()))?;
@@ -337,72 +362,6 @@ fn sync_content(path: &Path) -> io::Result<()> {
     sidecars(path).iter().filter_map(|path| open_regular(path).ok()).try_for_each(|file| file.sync_all())
 }
 
-/// Computes a fingerprint from the sizes, timestamps and inodes of everything under `root`.
-fn print(root: &Path, selection: &Selection, on_file: &mut dyn FnMut(&[u8], &Metadata)) -> io::Result<Print> {
-    let mut hasher = blake3::Hasher::new();
-    let there = fs::symlink_metadata(root)?;
-    let file = number(blake3::Hasher::new().update(&there.dev().to_le_bytes()).update(&there.ino().to_le_bytes()));
-    if there.is_dir() && !selection.is_default() {
-        return selected::print(root, selection, file);
-    }
-    let (mut count, mut newest) = (0_usize, Duration::ZERO);
-    let mut pending: Vec<(PathBuf, Option<DirEntry>)> =
-        sidecars(root).into_iter().chain([root.to_owned()]).map(|path| (path, None)).collect();
-    while let Some((path, entry)) = pending.pop() {
-        // An entry spares the kernel the look-up of its directory.
-        let there = match entry.map_or_else(|| fs::symlink_metadata(&path), |entry| entry.metadata()) {
-            // The entry was deleted during the scan, which changes the fingerprint.
-            Err(error) if error.kind() == ErrorKind::NotFound && path != root => continue,
-            there => there?,
-        };
-        add(&mut hasher, &path, &there);
-        if let (true, Some([b'/', inside @ ..])) =
-            (there.is_file(), path.as_os_str().as_bytes().get(root.as_os_str().len()..))
-        {
-            on_file(inside, &there);
-        }
-        let (seconds, nanos) = (u64::try_from(there.ctime()), u32::try_from(there.ctime_nsec()));
-        newest = newest.max(Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)));
-        count += 1;
-        if count > ENTRIES_MAX {
-            return Err(io::Error::other(format!("more than {ENTRIES_MAX} entries: changes cannot be detected")));
-        }
-        if there.is_dir() {
-            let inside = fs::read_dir(&path)?.map(|entry| entry.map(|entry| (entry.path(), Some(entry))));
-            let mut inside = inside.collect::<io::Result<Vec<_>>>()?;
-            inside.retain(|(path, _)| !is_index(path));
-            inside.sort_unstable_by(|(one, _), (other, _)| one.as_os_str().cmp(other.as_os_str()));
-            pending.append(&mut inside);
-        }
-    }
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Ok(Print { file, content: number(&hasher), sure: newest.saturating_add(TICK) < now })
-}
-
-/// Returns whether `path` is the shared-memory index of an SQLite database. Snapshots modify it, and it holds no data
-/// of its own.
-fn is_index(path: &Path) -> bool {
-    let database = path.to_str().and_then(|path| path.strip_suffix("-shm")).map(Path::new);
-    database.is_some_and(|database| open_regular(database).is_ok_and(|file| is_database(database, &file)))
-}
-
-fn add(hasher: &mut blake3::Hasher, path: &Path, there: &Metadata) {
-    let name = path.as_os_str().as_bytes();
-    hasher.update(&name.len().to_le_bytes()).update(name);
-    for number in [there.dev(), there.ino(), u64::from(there.mode()), there.len()] {
-        hasher.update(&number.to_le_bytes());
-    }
-    for number in [there.mtime(), there.mtime_nsec(), there.ctime(), there.ctime_nsec()] {
-        hasher.update(&number.to_le_bytes());
-    }
-}
-
-/// Returns the first eight bytes of the hash as a number.
-fn number(hasher: &blake3::Hasher) -> u64 {
-    let hash = hasher.finalize();
-    hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
-}
-
 /// Returns the paths of the rollback journal and the write-ahead log if `path` is an SQLite database, and nothing
 /// otherwise. A change to the database may affect only these files.
 pub(crate) fn sidecars(path: &Path) -> Vec<PathBuf> {
@@ -432,7 +391,7 @@ mod tests {
             // Wait until the last change is older than a tick.
             match state.look().await.unwrap() {
                 print if print.sure => break print,
-                _ => tokio::time::sleep(TICK).await,
+                _ => tokio::time::sleep(fingerprint::TICK).await,
             }
         };
         assert!(state.look().await.unwrap().is_still(&old));

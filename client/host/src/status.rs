@@ -9,9 +9,11 @@ use std::time::Duration;
 use cairn_client_agent::driver::AgentConfig;
 use cairn_client_agent::machine::{Machine, Observed, Status};
 use cairn_client_guard::pauser::CurrentPauser;
-use cairn_client_protocol::api::apps::Verification;
+use cairn_client_protocol::api::apps::{Mode, Verification};
 use cairn_client_protocol::lease::Moment;
-use cairn_client_protocol::status_file::{Activity, AgentStatus, Evidence, HEARTBEAT, Setup, StatusFile};
+use cairn_client_protocol::status_file::{
+    Activity, AgentStatus, Evidence, HEARTBEAT, PathProblem, Setup, StatusFile,
+};
 use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
@@ -22,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::capture::method::CaptureMethod;
 use super::hang::HangWatch;
 use super::program::{UNFENCED, is_container_script};
+use super::state::StatePath;
 use super::sync_habit::SyncHabit;
 use super::workload::Workload;
 
@@ -39,6 +42,9 @@ struct StatusWriter {
     spool: PathBuf,
     name: Name,
     every: Option<Duration>,
+    state: StatePath,
+    /// Whether the path was covered at the last heartbeat.
+    is_covered: bool,
     /// `None` while the file cannot be created. The agent then runs without it.
     file: Option<StatusFile>,
     has_warned: bool,
@@ -73,6 +79,7 @@ impl StatusReporter {
         spool: &Path,
         hangs: HangWatch,
         config: &AgentConfig,
+        state: &StatePath,
         workload: &impl Workload,
         pauser: CurrentPauser,
         method: Weak<dyn CaptureMethod>,
@@ -81,6 +88,8 @@ impl StatusReporter {
             spool: spool.into(),
             name: config.name.clone(),
             every: config.settings.every,
+            state: state.clone(),
+            is_covered: false,
             file: None,
             has_warned: false,
             method,
@@ -138,6 +147,7 @@ async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Rec
             }
             if is_heartbeat {
                 writer.check_fenced();
+                writer.check_covered();
             }
             writer.write_or_warn(facts);
         };
@@ -159,6 +169,15 @@ impl StatusWriter {
         }
     }
 
+    fn check_covered(&mut self) {
+        let has_own_mount = matches!(self.setup.mode, Some(Mode::Mount | Mode::Sync));
+        let checked = if has_own_mount { self.state.check_folder() } else { self.state.check_uncovered() };
+        if let (Err(fault), false) = (&checked, self.is_covered) {
+            tracing::warn!("{fault}");
+        }
+        self.is_covered = checked.is_err();
+    }
+
     fn write_or_warn(&mut self, facts: Facts) {
         let written = self.write(&self.status(facts));
         if let (Err(error), false) = (&written, self.has_warned) {
@@ -178,6 +197,7 @@ impl StatusWriter {
     fn status(&self, facts: Facts) -> AgentStatus {
         let MachineFacts { saves, command, epoch, received } = facts.machine;
         let moved_aside = facts.moved_aside.iter().rfind(|path| path.symlink_metadata().is_ok());
+        let problem = self.is_covered.then_some(PathProblem::Covered).or(command.path_problem);
         let now = views::wall_now();
         let since_boot = Moment::now().since_boot();
         let millis = |span: Duration| u64::try_from(span.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
@@ -207,6 +227,7 @@ impl StatusWriter {
                 proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
                 bypass: self.method.upgrade().and_then(|method| method.bypass()),
                 moved_aside: moved_aside.map(|path| path.display().to_string()),
+                path_problem: problem.map(|problem| (problem, self.state.path().display().to_string())),
                 rarely_syncs: self.sync_habit.is_rare(),
                 unsaved_volume: self.unsaved_volume_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()),
                 verification: Some(facts.verification),

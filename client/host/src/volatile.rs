@@ -13,27 +13,31 @@ use cairn_client_protocol::fault::FileFault;
 use super::state::StatePath;
 
 #[derive(Clone, Debug)]
-pub(super) struct VolatileMarker(PathBuf);
+pub(super) struct VolatileMarker {
+    path: PathBuf,
+    state: StatePath,
+}
 
 impl VolatileMarker {
     pub(super) fn new(state: &StatePath) -> Self {
-        Self(state.hidden(VOLATILE_SUFFIX))
+        Self { path: state.hidden(VOLATILE_SUFFIX), state: state.clone() }
     }
 
     pub(super) fn exists(&self) -> bool {
         let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::InvalidFilename);
-        !fs::symlink_metadata(&self.0).is_err_and(|error| is_absent(error.kind()))
+        !fs::symlink_metadata(&self.path).is_err_and(|error| is_absent(error.kind()))
     }
 
     /// Creates or removes the marker durably.
     pub(super) fn set(&self, is_volatile: bool) -> Result<(), FileFault> {
+        self.state.check_folder()?;
         let changed = match (is_volatile, self.exists()) {
-            (true, false) => File::create_new(&self.0).and_then(|file| file.sync_all()),
+            (true, false) => File::create_new(&self.path).and_then(|file| file.sync_all()),
             (true, true) => Ok(()),
-            (false, true) => fs::remove_file(&self.0),
+            (false, true) => fs::remove_file(&self.path),
             (false, false) => return Ok(()),
         };
-        changed.map_err(|error| FileFault::new("write", &self.0, &error))?;
-        sync_folder_of(&self.0)
+        changed.map_err(|error| FileFault::new("write", &self.path, &error))?;
+        sync_folder_of(&self.path)
     }
 }

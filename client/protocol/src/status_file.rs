@@ -127,6 +127,26 @@ pub struct Evidence {
     /// The verification of a standby's files. An agent before release 0.5.0 does none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verification: Option<Verification>,
+    /// The state's path, if the agent cannot use the files there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path_problem: Option<(PathProblem, String)>,
+}
+
+/// The reason why an agent cannot use the files at its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PathProblem {
+    /// The path no longer leads to the files on which the agent has started.
+    Covered,
+    /// No agent has saved them, and the application runs on other files.
+    NeverSaved,
+    /// They are left from before the name was removed.
+    NameRemoved,
+    /// They are left from another cluster, which still replies.
+    OtherCluster,
+    /// A problem of a later release.
+    #[serde(other)]
+    Other,
 }
 
 impl Evidence {
@@ -137,6 +157,10 @@ impl Evidence {
             bypass: path(&self.bypass),
             moved_aside: path(&self.moved_aside),
             unsaved_volume: path(&self.unsaved_volume),
+            path_problem: self
+                .path_problem
+                .as_ref()
+                .map(|(problem, path)| (*problem, one_line(path, PATH_BYTES_MAX))),
             ..*self
         }
     }

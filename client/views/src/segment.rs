@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::steer::Steered;
 use cairn_client_protocol::api::{self, NodeState};
+use cairn_store::branch::BRANCH_LABEL;
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -258,7 +259,8 @@ impl<'a> Detail<'a> {
         };
         let used = render(&|_| String::new()).find("COPIES").unwrap_or_default();
         let rows = render(&|version| {
-            let labels = (!version.labels.is_empty()).then(|| format!("labels {}", labels_text(&version.labels)));
+            let labels =
+                shown_labels(&version.labels).next().map(|_| format!("labels {}", labels_text(&version.labels)));
             let pin = version.pinned_by_agent.then(|| "pinned by an agent".to_owned());
             let pin = version.safety_pin.as_ref().map(SafetyPin::text).or(pin);
             let step = version.abandoned_for.map(|older| format!("abandoned for version {older}"));
@@ -304,7 +306,12 @@ impl VersionView<'_> {
 }
 
 fn labels_text(labels: &Labels) -> String {
-    listed(labels.iter().map(|(key, value)| super::escaped(&format!("{key}={value}"))))
+    listed(shown_labels(labels).map(|(key, value)| super::escaped(&format!("{key}={value}"))))
+}
+
+/// Leaves out the label that every version of an agent has, and that only agents read.
+fn shown_labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)> {
+    labels.iter().filter(|(key, _)| *key != BRANCH_LABEL)
 }
 
 /// Joins `items` with commas. Returns a dash if there are none.

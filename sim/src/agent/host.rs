@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client_agent::host::{Fingerprint, Hook, Host, MachineStep, Processes, StateCapture, StateFiles};
 use cairn_client_agent::machine::{
-    Action, Cut, Event, Look, Mark, Note, Open, Order, OtherWriter, Print, Task, Topic, Writer,
+    Action, Cut, Event, KnownCluster, Look, Mark, Note, Open, Order, OtherWriter, Print, Task, Topic, Writer,
 };
 use cairn_client_protocol::api::{Error, Loaded};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -17,6 +17,7 @@ use cairn_client_requests::load::LoadOptions;
 use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome};
 use cairn_store::application::{OwnerReport, Report};
 use cairn_store::digest::Digest;
+use cairn_store::id::ClusterId;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Kind, Version};
 use futures::future::BoxFuture;
@@ -90,6 +91,15 @@ impl Host for SimHost {
 
     fn node(&self) -> &NodeName {
         &self.node
+    }
+
+    fn cluster(&self) -> KnownCluster {
+        KnownCluster { id: ClusterId(Default::default()), peers: Vec::new() }
+    }
+
+    /// A run has only one cluster at a time.
+    async fn is_alive(&self, _cluster: &KnownCluster) -> bool {
+        false
     }
 
     fn is_node_replaced(&self) -> bool {
@@ -212,6 +222,14 @@ impl StateFiles for SimHost {
 
     fn is_bare(&self) -> bool {
         false
+    }
+
+    fn directory_id(&self) -> Option<u64> {
+        None
+    }
+
+    fn check_uncovered(&self) -> Result<(), Fault> {
+        Ok(())
     }
 
     fn size(&self) -> Option<u64> {

@@ -1,10 +1,11 @@
-//! Fuzz target for sizes, durations, times, addresses, paths and secrets.
+//! Fuzz target for sizes, durations, times, addresses, paths, secrets and the labels of branches.
 
 use std::path::Path;
 use std::time::Duration;
 
 use cairn_client_kubernetes::quantity::Storage;
 use cairn_client_protocol::input::{address, duration, path, secret, size, text, time};
+use cairn_store::branch::BranchLabel;
 use cairn_store::time::WallTime;
 
 use crate::named;
@@ -26,6 +27,9 @@ pub fn run(bytes: &[u8]) {
     if let Ok(early) = time::parse(&text, WallTime(0)) {
         assert!(time::parse(&text, WallTime(u64::MAX)).unwrap() >= early);
     }
+    if let Ok(label) = text.parse::<BranchLabel>() {
+        assert_eq!(label.to_string().parse(), Ok(label));
+    }
     let completed = address::with_port(&text, 1);
     assert!(completed == text::bare(&text) || address::with_port(&completed, 2) == completed);
     assert!(address::list(&text).iter().all(|endpoint| !endpoint.is_empty()));
@@ -42,6 +46,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("address", "[fd00::1]"),
         ("endpoints", "'db1, ::1:7420,unix:~/socket'"),
         ("path", "~ann/./$HOME/${job}"),
+        ("branch", "9f3c5e1a7b2d4c68:17:9"),
         ("secret", "'0123456789abcdef\r\n0123456789abcdef'"),
     ];
     named(seeds.map(|(name, text)| (name, text.as_bytes().to_vec())))

@@ -12,6 +12,7 @@ use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
 
+use super::branch::{self, Branch};
 use crate::host::{Hook, Host};
 use crate::machine::{Mark, Note, Print, Settings, Topic};
 
@@ -65,8 +66,10 @@ pub(super) struct Agent<'a, H> {
     /// Client of the node that commits the saves of a hand-over, while the local node cannot.
     pub(super) deputy: RefCell<Option<Client>>,
     pub(super) refusals: Cell<Refusals>,
-    /// The current mark. Its file is older if the last write has failed.
     mark: RefCell<Option<Mark>>,
+    /// Whether the last write of the mark has failed.
+    is_mark_stale: Cell<bool>,
+    pub(super) branch: Branch,
     /// The digest of the state that was last hashed or loaded, with its fingerprint.
     hashed: Cell<Option<(Print, Digest)>>,
     /// The fingerprint of the content that the last load has left at the path.
@@ -76,6 +79,8 @@ pub(super) struct Agent<'a, H> {
 impl<'a, H: Host> Agent<'a, H> {
     pub(super) fn new(host: &'a H, config: AgentConfig) -> Self {
         let client = host.local_client(config.settings.timeout.unwrap_or(REQUEST_MAX).min(REQUEST_MAX));
+        let mut mark = host.read_mark();
+        let ancestry = mark.as_mut().and_then(|mark| mark.ancestry.take());
         Self {
             host,
             config,
@@ -83,7 +88,9 @@ impl<'a, H: Host> Agent<'a, H> {
             deputy: RefCell::default(),
             refusals: Cell::default(),
             client,
-            mark: RefCell::new(host.read_mark()),
+            mark: RefCell::new(mark),
+            branch: Branch::new(ancestry.map(|ancestry| *ancestry)),
+            is_mark_stale: Cell::default(),
             hashed: Cell::default(),
             delivered: Cell::default(),
         }
@@ -120,16 +127,30 @@ impl<'a, H: Host> Agent<'a, H> {
         self.client.send(&request).await.or_else(default_if_unknown)
     }
 
+    /// Returns the machine's part of the mark.
     pub(super) fn mark(&self) -> Option<Mark> {
         self.mark.borrow().clone()
     }
 
+    /// Returns the mark with its ancestry.
+    pub(super) fn whole_mark(&self) -> Option<Mark> {
+        Some(Mark { ancestry: branch::for_mark(self).map(Box::new), ..self.mark()? })
+    }
+
     pub(super) async fn write_mark(&self, mark: Mark) {
-        self.mark.replace(Some(mark.clone()));
-        if let Err(fault) = self.host.write_mark(&mark).await {
-            // Without the mark, the next agent moves the state aside, so nothing is lost.
+        self.mark.replace(Some(mark));
+        self.rewrite_mark().await;
+    }
+
+    /// Writes the current mark, if the state has one. Returns false after a failure.
+    pub(super) async fn rewrite_mark(&self) -> bool {
+        let Some(mark) = self.whole_mark() else { return true };
+        let written = self.host.write_mark(&mark).await;
+        // Without the mark, the next agent moves the state aside, so nothing is lost.
+        if let (Err(fault), false) = (&written, self.is_mark_stale.replace(written.is_err())) {
             tracing::warn!("{fault}");
         }
+        written.is_ok()
     }
 
     /// Returns the digest of the state with this fingerprint. Reads the state unless the digest is known.

@@ -1,10 +1,13 @@
 //! Collects the facts for the [decision at a start](decide).
 
 use cairn_client_requests::standby::Standby;
+use cairn_store::branch::BranchLabel;
 
 use super::agent::Agent;
 use crate::host::Host;
-use crate::machine::{Circumstances, Facts, Files, Held, Here, Mark, Origin, Print, Seen, decide};
+use crate::machine::{
+    Circumstances, Facts, Files, Head, Held, Here, Mark, Note, Origin, Orphan, Print, Seen, Topic, decide,
+};
 
 /// Decides about the state at the path, as of the last look at the name. Also returns its fingerprint.
 pub(super) async fn examine<H: Host>(
@@ -13,11 +16,38 @@ pub(super) async fn examine<H: Host>(
     seen: Option<&Seen>,
     circumstances: Circumstances,
 ) -> (Here, Option<Print>) {
-    let files = files(agent, name, seen).await;
-    let mark = agent.mark();
-    let newest = name.known().and_then(|known| known.digest);
-    let here = decide(&Facts { files, mark: mark.as_ref(), seen, newest, agent: circumstances });
-    (here, files.map(|files| files.print))
+    let host = agent.host;
+    let is_covered = host.check_uncovered().is_err();
+    let files = if is_covered { None } else { files(agent, name, seen).await };
+    let mark = agent.whole_mark();
+    let mut facts = Facts {
+        files,
+        mark: mark.as_ref(),
+        seen,
+        head: head_of(name),
+        cluster: host.cluster().id,
+        is_covered,
+        is_other_cluster_alive: false,
+        agent: circumstances,
+    };
+    let ancestry = mark.as_ref().and_then(|mark| mark.ancestry.as_ref());
+    if let (Some(Orphan::OtherCluster), Some(ancestry)) = (facts.orphan(), ancestry) {
+        facts.is_other_cluster_alive = !circumstances.accepts_orphans && host.is_alive(&ancestry.cluster).await;
+        if !facts.is_other_cluster_alive {
+            let state = agent.config.settings.state.display();
+            let text =
+                format!("warning: {state} is left from another cluster or bucket, which may have newer versions");
+            host.say(Note { topic: Topic::Waiting, epoch: None, version: None, text, once: true });
+        }
+    }
+    (decide(&facts), files.map(|files| files.print))
+}
+
+/// Returns the newest version, as of the last look at the name or the last load.
+pub(super) fn head_of(name: &Standby) -> Option<Head> {
+    let known = name.known()?;
+    let label = BranchLabel::of(name.labels());
+    Some(Head { segment: known.segment, version: known.head?, digest: known.digest?, label })
 }
 
 /// Examines the state at the path. Reads its content only if it could match a version, because that is slow.
@@ -35,7 +65,14 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
     let digest = if needs_digest { agent.digest(print).await } else { None };
     let is_identified = |copy: &Mark| digest.is_some() && (digest == copy.digest || digest == newest.unzip().0);
     let is_as_loaded = copy.is_some_and(|copy| !is_identified(copy)) && host.is_as_loaded().await;
-    Some(Files { print, digest, is_bare: host.is_bare(), is_volatile: host.is_volatile(), is_as_loaded })
+    Some(Files {
+        print,
+        digest,
+        directory: host.directory_id(),
+        is_bare: host.is_bare(),
+        is_volatile: host.is_volatile(),
+        is_as_loaded,
+    })
 }
 
 /// Returns whether the files are those of a killed command, and the newest version is another node's cut. That cut of a

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::agent::{FormerOwner, is_synced_in};
 use cairn_client_protocol::api::{Claimed, Code, Error, SegmentDetail};
-use cairn_client_protocol::fault::Fault;
+use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_protocol::lease::Term;
 use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
@@ -17,10 +17,11 @@ use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 
 use super::agent::Agent;
-use super::evidence::examine;
+use super::branch;
+use super::evidence::{examine, head_of};
 use super::renewal::Keeper;
 use crate::host::{Clock, Host};
-use crate::machine::{Circumstances, Event, Here, Print, Seen, Topic};
+use crate::machine::{Circumstances, Event, Head, Here, Print, Seen, Topic};
 
 /// Time-out for releasing the name.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
@@ -90,6 +91,26 @@ impl<'a, H: Host> Follower<'a, H> {
         receive(self.agent, &mut standby, to_path).await.unwrap_or_else(Event::Failed)
     }
 
+    /// Updates the ancestry of the files after a claim or a load.
+    pub(super) async fn record_ancestry(&self, reply: &Event) {
+        let standby = self.standby.lock().await;
+        let known = standby.known().map(|known| known.segment);
+        match *reply {
+            Event::Claimed { registered, .. } => {
+                if let Some(segment) = registered.or(known) {
+                    branch::on_claim(self.agent, segment, head_of(&standby));
+                }
+            }
+            Event::Received { version: Some(version), digest: Some(digest), .. } => {
+                if let Some(newest) = head_of(&standby) {
+                    branch::on_load(self.agent, &Head { version, digest, ..newest });
+                }
+            }
+            Event::WentBack(Some(_)) => branch::on_going_back(self.agent),
+            _ => {}
+        }
+    }
+
     /// Returns the digest of `version`, if that is the newest version.
     pub(super) async fn digest_of(&self, version: Option<Version>) -> Option<Digest> {
         self.standby.lock().await.known().filter(|known| known.head == version)?.digest
@@ -120,6 +141,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
         let version = standby.known().and_then(|known| known.received);
         return Ok(Event::Received { version, digest: None, print: None });
     }
+    agent.host.check_uncovered()?;
     let seen = seen(agent, &known, BTreeSet::new());
     // A file with the version's digest may still have another mode. The first save then compares the two.
     let proven = |print: Print| {
@@ -175,6 +197,7 @@ async fn receive<H: Host>(agent: &Agent<'_, H>, standby: &mut Standby, to_path: 
 fn make_way<H: Host>(agent: &Agent<'_, H>, here: Here, known: &Standing) -> Result<(), Fault> {
     let moved = match here {
         Here::Nothing | Here::Newest | Here::Copy => None,
+        Here::Refused(_) => return Err(FileFault::other("the path has changed during the load").into()),
         Here::Foreign | Here::Ours { .. } | Here::Outdated => agent.host.put_aside(here == Here::Foreign)?,
     };
     if let Some(aside) = moved {

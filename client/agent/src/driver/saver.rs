@@ -15,6 +15,7 @@ use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::connection::is_unknown_request;
 use cairn_client_requests::save::{SaveOptions, SaveOutcome};
 use cairn_store::attributes::Attributes;
+use cairn_store::branch::BRANCH_LABEL;
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Ack, Epoch, Kind, LABELS_MAX, Version};
 use cairn_store::steering::Labels;
@@ -22,7 +23,9 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::agent::{Agent, Refusals};
+use super::branch;
 use super::commit_log::{Appended, Logs};
+use super::snapshot::check_snapshot;
 use crate::host::{Fingerprint, Hook, Host, StagedState};
 use crate::machine::{Capture, Event, Look, Origin, Print, Unsaved, Writer};
 
@@ -116,6 +119,7 @@ impl<'a, H: Host> Saver<'a, H> {
     pub(super) async fn inspect(&self, live: bool) -> Event {
         let (host, settings) = (self.agent.host, &self.agent.config.settings);
         self.after_save(None).await;
+        branch::update_peers(self.agent).await;
         self.is_hook_due.set(settings.before_save);
         match host.run_hook(Hook::BeforeSave).await {
             Err(why) if live => return Event::NotSaved(Unsaved::Failed(FileFault::other(why).into())),
@@ -339,6 +343,12 @@ impl Newest {
         save.live && save.origin == Origin::Synced && has_room && !is_synced_in(&self.labels, save.epoch)
     }
 
+    /// Returns the first labels that have room. A segment with as many labels as possible is saved without another one.
+    fn fitting(&self, labels: impl Iterator<Item = (String, String)>) -> Labels {
+        let mut room = self.labels.len()..LABELS_MAX;
+        labels.filter(|(key, _)| self.labels.contains_key(key) || room.next().is_some()).collect()
+    }
+
     /// Returns the reply to a save of the same content.
     fn unchanged(&self) -> Event {
         Event::Saved { version: self.version.unwrap_or_default(), new: None, under_replicated: false }
@@ -359,9 +369,8 @@ impl Newest {
         } else if self.labels.contains_key(SYNCED_IN) {
             labels.insert(SYNCED_IN.into(), String::new());
         }
-        // A segment with as many labels as possible is saved without another one.
-        let mut room = self.labels.len()..LABELS_MAX;
-        labels.retain(|key, _| self.labels.contains_key(key) || room.next().is_some());
+        let branch = branch::label_save(agent, self.version.unwrap_or_default().next()).await;
+        let labels = self.fitting(labels.into_iter().chain(branch.map(|at| (BRANCH_LABEL.into(), at.to_string()))));
         let options = SaveOptions {
             replicas: terms.replicas,
             ack: save.ack.unwrap_or(agent.config.settings.ack),
@@ -389,6 +398,7 @@ impl Newest {
         self.attributes = attributes;
         self.labels.extend(labels);
         self.labels.retain(|_, value| !value.is_empty());
+        branch::on_saved(agent, saved.version, saved.digest).await;
         Ok(Event::Saved { version: saved.version, new: Some(size), under_replicated })
     }
 
@@ -468,23 +478,4 @@ fn check_owned(summary: &SegmentSummary, epoch: Epoch) -> Result<(), Unsaved> {
         return Err(Unsaved::Lost(Error::new(Code::Conflict, message).into()));
     }
     Ok(())
-}
-
-/// Refuses a snapshot of another kind than the segment, and an empty one in place of a version with content.
-fn check_snapshot(shown: &SegmentDetail, staged: &impl StagedState, is_empty: bool) -> Result<(), FileFault> {
-    let noun = |kind| if kind == Kind::Tree { "directory" } else { "file" };
-    let (name, wanted) = (&shown.summary.name, noun(shown.summary.kind));
-    if staged.kind() != shown.summary.kind {
-        let message = format!("the --snapshot command wrote a {}, but {name} holds a {wanted}", noun(staged.kind()));
-        let hint = format!("make it write a {wanted} to CAIRN_SNAPSHOT, from which the application can start");
-        return Err(FileFault::other(message).hint(hint));
-    }
-    match shown.summary.head.zip(shown.summary.size) {
-        Some((head, size)) if is_empty && size > staged.size() => {
-            let message =
-                format!("the --snapshot command wrote an empty {wanted}, but version {head} has {size} bytes");
-            Err(FileFault::other(message).hint("make it exit with an error if it cannot take the snapshot"))
-        }
-        _ => Ok(()),
-    }
 }

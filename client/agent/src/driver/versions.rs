@@ -41,6 +41,7 @@ pub(super) async fn go_back<H: Host>(agent: &Agent<'_, H>, epoch: Epoch, older: 
 }
 
 async fn replace<H: Host>(agent: &Agent<'_, H>, older: Option<Version>) -> Result<(Version, Print), Fault> {
+    agent.host.check_uncovered()?;
     let saved = agent.mark().and_then(|mark| mark.left);
     let aside = if agent.host.print().await.zip(saved).is_some_and(|(now, saved)| now.content == saved.content) {
         agent.host.give_up_saved()?;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::Fault;
-use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
@@ -229,17 +228,15 @@ fn last_goal(here: Here) -> Goal {
 
 /// Prepares the saves for this agent's own files, if the path has them.
 fn adopt(context: &Context<'_>, saves: &mut Saves, here: Here) {
-    if let Here::Ours { doubtful, is_edited, is_stopped } = here {
+    if let Here::Ours { doubtful, is_stopped, safeguard } = here {
         if let Some(stop) = context.memory.unsaved_stop.filter(|_| is_stopped) {
             saves.resume_stop(stop);
         }
         saves.set_crashed(doubtful);
         // Under a cluster manager, no run would ever end this pin.
         saves.good.inherit(saves.version.filter(|_| !context.settings.managed));
-        if let Some(head) = saves.version.filter(|_| is_edited) {
-            // Only a saved stop proves a change.
-            let has_stopped = context.memory.mark.as_ref().is_some_and(|mark| mark.left.is_some());
-            saves.good.expect_change(head, if has_stopped { Cause::Changed } else { Cause::UnknownDescent });
+        if let Some((head, cause)) = saves.version.zip(safeguard) {
+            saves.good.expect_change(head, cause);
         }
     }
 }

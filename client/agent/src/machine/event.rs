@@ -9,6 +9,7 @@ use cairn_client_protocol::lease::{Moment, Term};
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 use cairn_store::node::NodeName;
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
 use rustix::process::Signal;
 
@@ -191,24 +192,34 @@ pub enum Here {
     Ours {
         /// The state's fingerprint if the command did not exit cleanly, in which case it may be partially written.
         doubtful: Option<Print>,
-        /// Whether the state was changed after the last save of a stop, or may have been emptied after a crash.
-        is_edited: bool,
         /// Whether the command has stopped in order while it had no lease. Its state is then saved as that of a stop.
         is_stopped: bool,
+        /// The reason why the newest version needs a safety pin, if the state may not simply continue it.
+        safeguard: Option<Cause>,
     },
-    /// A state of this name that another node has since superseded.
+    /// A state of this name that the newest version supersedes.
     Outdated,
     /// A state without a mark. It belongs to another application, or predates the use of the name here.
     Foreign,
+    /// A state on which the command must not start, and which no version can replace.
+    Refused(Refusal),
+}
+
+/// The reason for [`Here::Refused`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The path no longer leads to the files beside the agent's mark.
+    Covered,
+    /// The state is left from before the name was removed.
+    NameRemoved,
+    /// The state is left from another cluster, which still replies.
+    OtherCluster,
 }
 
 impl Here {
-    /// This agent's state, with changes that were made while it was stopped.
-    pub(super) const EDITED: Self = Self::Ours { doubtful: None, is_edited: true, is_stopped: false };
-
     /// Returns this agent's state as its command has left it.
     pub(super) fn ours(doubtful: Option<Print>) -> Self {
-        Self::Ours { doubtful, is_edited: false, is_stopped: false }
+        Self::Ours { doubtful, is_stopped: false, safeguard: None }
     }
 }
 

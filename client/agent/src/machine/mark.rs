@@ -10,13 +10,19 @@ use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
 
+use super::ancestry::Ancestry;
 use super::event::{Print, Seen};
 
 /// The content of a mark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
+    /// The versions that the state has passed. The driver adds it to the machine's marks. `None` if an agent before
+    /// release 0.5.0 has written the mark, or a later one in a form that this release cannot read.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "readable_ancestry")]
+    pub ancestry: Option<Box<Ancestry>>,
     /// The name under which the state is saved.
     pub name: Name,
     /// The epoch in which the state was written to the path or modified there.
@@ -80,6 +86,7 @@ impl Mark {
     /// Returns a mark without pins or fingerprints.
     pub fn new(name: Name, epoch: Epoch, held: Held) -> Self {
         Self {
+            ancestry: None,
             name,
             epoch,
             claiming: false,
@@ -106,4 +113,17 @@ impl Mark {
         let same = self.epoch == seen.epoch && (seen.ours || seen.owner.is_none());
         same || self.claiming && self.epoch.next() == seen.epoch && seen.ours
     }
+}
+
+fn readable_ancestry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Ancestry>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Form {
+        Known(Box<Ancestry>),
+        Other(IgnoredAny),
+    }
+    Ok(match Form::deserialize(deserializer)? {
+        Form::Known(ancestry) => Some(ancestry),
+        Form::Other(_) => None,
+    })
 }

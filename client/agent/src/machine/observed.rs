@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::apps::{Check, Takeover};
-use cairn_client_protocol::status_file::Stage;
+use cairn_client_protocol::status_file::{PathProblem, Stage};
 
 use super::event::Event;
 use super::role::Role;
@@ -32,6 +32,8 @@ pub struct Observed {
     pub is_exiting: bool,
     /// The takeover with which the last ownership has begun.
     pub takeover: Option<Takeover>,
+    /// The reason why a standby does not use the files at its path.
+    pub path_problem: Option<PathProblem>,
 }
 
 impl Observed {

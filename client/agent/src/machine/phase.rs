@@ -186,6 +186,9 @@ impl Machine {
             promotion,
             unsaved_stop: self.memory.unsaved_stop.map(|stop| stop.content),
             begins_synced: self.settings.capture == Capture::Sync && self.owned().is_none(),
+            is_standby: self.settings.standby,
+            // A cluster manager runs only one copy, and decides where.
+            accepts_orphans: self.settings.accepts_orphans || self.settings.managed,
         }
     }
 
@@ -228,6 +231,7 @@ impl Machine {
             is_returning,
             is_exiting: self.is_exiting(),
             takeover: self.takeovers.last,
+            path_problem: if let Phase::Standby(standby) = &self.phase { standby.path_problem() } else { None },
             ..self.observed
         }
     }

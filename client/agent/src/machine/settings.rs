@@ -103,6 +103,10 @@ pub struct Settings {
     pub hand_over_after: Option<Duration>,
     /// Whether a command runs whenever the whole state is found to be saved.
     pub heartbeat: bool,
+    /// Whether [orphaned](super::Orphan) files may become the first version.
+    pub accepts_orphans: bool,
+    /// Whether to wait instead of exiting if they may not, because a service manager would start the agent again.
+    pub waits_if_refused: bool,
 }
 
 impl Default for Settings {
@@ -135,6 +139,8 @@ impl Default for Settings {
             fall_back: Duration::from_secs(600),
             hand_over_after: Some(Duration::from_secs(10)),
             heartbeat: false,
+            accepts_orphans: false,
+            waits_if_refused: false,
         }
     }
 }

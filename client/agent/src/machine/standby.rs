@@ -3,17 +3,21 @@
 //! While another node holds the lease, each new version is loaded to this node and written to the path. When the
 //! lease has ended, the agent claims the name in its [`Turn`].
 
+mod refusal;
+
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::Fault;
+use cairn_client_protocol::status_file::PathProblem;
 use cairn_store::application::Report;
 use cairn_store::segment::{Epoch, Version};
 
 use super::action::{Action, Exit, Topic};
 use super::context::{Context, RETRY_BACKOFF};
-use super::event::{Event, Here, Order, Seen};
+use super::event::{Event, Here, Order, Refusal, Seen};
 use super::mark::Held;
 use super::pins::{Good, STEADY};
 use super::transition::{Next, Transition};
@@ -68,6 +72,7 @@ pub(super) struct Standby {
     refused_backoff: Backoff,
     /// Whether a rule, and not a faster node, was the reason for that refusal.
     is_barred: bool,
+    path_problem: Option<PathProblem>,
 }
 
 #[derive(Debug)]
@@ -97,6 +102,7 @@ impl Standby {
             turns: Turns::default(),
             has_own_files: context.memory.mark.as_ref().is_some_and(|mark| mark.held != Held::Copy),
             is_barred: false,
+            path_problem: None,
             promoted: !context.settings.managed || resumed,
             resumed,
             ordered: false,
@@ -125,6 +131,10 @@ impl Standby {
     /// Returns whether other standbys should leave the name to this one.
     pub(super) fn is_returning(&self) -> bool {
         self.promoted && self.has_own_files && !self.is_barred
+    }
+
+    pub(super) fn path_problem(&self) -> Option<PathProblem> {
+        self.path_problem
     }
 
     pub(super) fn received(&self) -> Option<Version> {
@@ -261,6 +271,12 @@ impl Standby {
         }
         self.has_own_files = matches!(here, Here::Ours { .. });
         let turn = if self.promoted { self.turns.next(context.now, seen.as_ref(), here) } else { Turn::Follow };
+        self.path_problem = refusal::problem(context, here, seen.as_ref(), &turn);
+        if let Here::Refused(why) = here
+            && (turn != Turn::Follow || why == Refusal::Covered)
+        {
+            return self.refuse(context, why);
+        }
         match (turn, &seen) {
             (Turn::Follow, Some(other)) if !context.settings.standby && !context.settings.managed => {
                 let error = leased(context, other, here);
@@ -290,6 +306,14 @@ impl Standby {
                     self.prepare(context, seen, here);
                 }
             }
+        }
+        Next::Stay(self)
+    }
+
+    fn refuse(mut self, context: &mut Context<'_>, why: Refusal) -> Next<Self> {
+        match refusal::refuse(context, why) {
+            ControlFlow::Continue(retry_at) => self.step = StandbyStep::Pausing(retry_at),
+            ControlFlow::Break(exit) => return Next::exit(exit),
         }
         Next::Stay(self)
     }
@@ -336,8 +360,9 @@ impl Standby {
         let text = match here {
             Here::Foreign if !context.settings.managed => format!(
                 "standing by: {owner} owns the name, in epoch {}. {state} holds a state that was not saved under this \
-                 name: it is left as it is until this node takes over",
-                seen.epoch
+                 name: it is left as it is until this node takes over. To use it instead, run `cairn rollback {} \
+                 --files {state}`",
+                seen.epoch, context.memory.name
             ),
             _ => format!("standing by: {owner} owns the name, in epoch {}", seen.epoch),
         };

@@ -13,6 +13,7 @@ use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::application::Report;
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Ack, Epoch, Version};
 use cairn_store::time::WallTime;
 
@@ -148,6 +149,7 @@ impl Words<'_> {
             health_every: self.get("health").map(time),
             health_start: self.get("health-start").map_or(defaults.health_start, time),
             heartbeat: self.has("heartbeat"),
+            waits_if_refused: self.has("unit"),
             timeout: self.get("timeout").map(time),
             ..defaults
         }
@@ -254,9 +256,14 @@ impl Words<'_> {
             "outdated" => Here::Outdated,
             "foreign" => Here::Foreign,
             "finished" => Here::ours(None),
-            "edited" => Here::EDITED,
-            "bare" => Here::Ours { doubtful: self.print(), is_edited: true, is_stopped: false },
-            "stopped" => Here::Ours { doubtful: None, is_edited: false, is_stopped: true },
+            "edited" => Here::Ours { doubtful: None, is_stopped: false, safeguard: Some(Cause::Changed) },
+            "bare" => {
+                Here::Ours { doubtful: self.print(), is_stopped: false, safeguard: Some(Cause::UnknownDescent) }
+            }
+            "stopped" => Here::Ours { doubtful: None, is_stopped: true, safeguard: None },
+            "covered" => Here::Refused(Refusal::Covered),
+            "removed" => Here::Refused(Refusal::NameRemoved),
+            "other-cluster" => Here::Refused(Refusal::OtherCluster),
             "doubtful" => Here::ours(self.print().or(Some(Print { file: 1, content: 1, sure: true }))),
             other => panic!("{other}"),
         }

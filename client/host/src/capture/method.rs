@@ -40,6 +40,11 @@ pub(crate) trait CaptureMethod: Send + Sync {
         false
     }
 
+    /// Returns whether the state is attached now. It is then read through a descriptor, wherever its path leads.
+    fn is_attached(&self) -> bool {
+        false
+    }
+
     /// Waits until the running command can no longer use the state. Cancel-safe.
     async fn until_broken(&self) {
         pending().await

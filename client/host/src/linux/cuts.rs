@@ -75,6 +75,7 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     async fn sync(&self) -> Result<(), Fault> {
+        self.state.check_uncovered()?;
         let damage = self.damage.clone();
         self.state.sync(move |error| damage.report(&error)).await?;
         Ok(self.damage.check()?)
@@ -94,6 +95,10 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
 
     async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
         self.damage.check()?;
+        // The path may have been covered since the inspection, while the bytes were staged.
+        if !self.method.is_attached() {
+            self.state.check_uncovered()?;
+        }
         self.method.save(client, options).await
     }
 
@@ -107,6 +112,7 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
 
 impl<W: Workload> StateMount for LinuxHost<'_, W> {
     async fn mount(&self) -> Result<(), Fault> {
+        self.state.check_uncovered()?;
         self.method.attach().await?;
         self.damage.check()?;
         Ok(self.volatile.set(self.method.fsyncs().is_some())?)

@@ -9,10 +9,11 @@ use std::{fs, io};
 
 use cairn_client_agent::machine::Print;
 use cairn_client_files::sqlite;
-use cairn_client_files::tree::{Selection, walk_selected};
+use cairn_client_files::tree::{ENTRIES_MAX, Selection, walk_selected};
 use rustix::fs::FileType;
 
-use super::{ENTRIES_MAX, TICK, add, is_index, number, sidecars};
+use super::fingerprint::{TICK, add, is_index, number};
+use super::sidecars;
 
 /// Computes the fingerprint of the selected entries. `file` identifies the directory itself.
 pub(super) fn print(root: &Path, selection: &Selection, file: u64) -> io::Result<Print> {

@@ -95,6 +95,8 @@ impl Spec {
             // A run never fails because of its state, so it must not reach the restarts that use older versions.
             restarts: u32::MAX,
             must_save: true,
+            // Kubernetes decides whether the volume still exists, and where it is used.
+            accepts_orphans: true,
             hand_over_after: None,
             ..Settings::default()
         };

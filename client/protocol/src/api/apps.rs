@@ -363,6 +363,10 @@ pub enum WarningKind {
     ChangedFiles,
     /// A keeper has records of a commit log that no version has.
     SurplusRecords,
+    /// The path of an agent no longer leads to the files on which it has started.
+    CoveredPath,
+    /// A machine has files that were never saved, or on which its agent refuses to start.
+    UnusedFiles,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -370,13 +374,15 @@ pub enum WarningKind {
 
 impl WarningKind {
     /// The kinds that this release raises, the most urgent first.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::SurplusRecords,
+        Self::CoveredPath,
         Self::Bypass,
         Self::Unfenced,
         Self::SingleCopy,
         Self::NoVersion,
         Self::UnsavedVolume,
+        Self::UnusedFiles,
         Self::MovedAside,
         Self::ChangedFiles,
         Self::FragileQuorum,
@@ -395,6 +401,8 @@ impl WarningKind {
             Self::RarelySyncs => "rarely_syncs",
             Self::Unfenced => "unfenced",
             Self::SingleCopy => "single_copy",
+            Self::CoveredPath => "covered_path",
+            Self::UnusedFiles => "unused_files",
             Self::UnsavedVolume => "unsaved_volume",
             Self::SettingsDiffer => "settings_differ",
             Self::SurplusRecords => "surplus_records",

@@ -93,8 +93,9 @@ fn the_largest_status_fits_and_its_paths_are_printable() {
             bypass: text.clone(),
             moved_aside: text.clone(),
             rarely_syncs: false,
-            unsaved_volume: text,
             verification: Some(Verification { order: Some(cairn_store::id::RequestId(Uuid::max())), is_done: false }),
+            unsaved_volume: text.clone(),
+            path_problem: text.map(|path| (PathProblem::OtherCluster, path)),
         },
         setup: Setup {
             addresses: vec![[255_u8; 16].into(); ADDRESSES_MAX],

@@ -2,12 +2,14 @@
 //!
 //! The mark has an epoch, which means nothing to a new segment. A second file beside the state therefore records the
 //! versions that the files have passed. The ownership continues only if the history ends at one of those (R26).
+//! A restored machine gives the same numbers to other versions, which the decision then finds by their branches.
 
 use cairn_client_protocol::api::history::Taken;
 use cairn_store::id::{ClusterId, SegmentId};
 use cairn_store::segment::{Epoch, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::machine::ancestry::KnownCluster;
 use crate::machine::mark::Mark;
 
 /// The segment to which the mark refers, and its history.
@@ -34,9 +36,15 @@ impl Lineage {
     /// Returns the mark for this segment, which has none of the former pins. `before` belongs to the given mark.
     pub fn translate(&self, mark: Mark, before: Option<Self>) -> Mark {
         if before.is_none_or(|before| !self.continues(&before, mark.epoch)) {
-            return Mark::new(mark.name, Epoch::default(), mark.held);
+            return Mark { ancestry: mark.ancestry, ..Mark::new(mark.name, Epoch::default(), mark.held) };
+        }
+        let mut ancestry = mark.ancestry;
+        if let Some(ancestry) = &mut ancestry {
+            ancestry.segment = self.segment;
+            ancestry.cluster = KnownCluster { id: self.cluster, peers: Vec::new() };
         }
         Mark {
+            ancestry,
             digest: mark.digest,
             snapshot: mark.snapshot,
             left: mark.left,

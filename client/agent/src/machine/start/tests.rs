@@ -6,12 +6,13 @@
 use std::path::Path;
 
 use cairn_client_protocol::api::history::Taken;
-use cairn_store::id::{ClusterId, SegmentId};
+use cairn_store::branch::BranchId;
+use cairn_store::id::SegmentId;
 use cairn_store::segment::{Epoch, Version};
 use uuid::Uuid;
 
 use super::*;
-use crate::machine::Left;
+use crate::machine::{Ancestry, KnownCluster, Left, Outline};
 
 const PRINT: Print = Print { file: 1, content: 7, sure: true };
 const NEWEST: Digest = Digest([1; 32]);
@@ -37,6 +38,12 @@ fn version_that_appears_during_the_registration_takes_precedence() {
     assert_eq!(Here::Foreign.after_registration(true), Here::Foreign);
 }
 
+#[test]
+fn ancestry_of_a_later_release_leaves_the_rest_of_the_mark_readable() {
+    let text = r#"{"ancestry":{"counter":[1,2]},"name":"app/state","epoch":2,"held":"running"}"#;
+    assert_eq!(serde_json::from_str(text).ok(), Words::new("running 0.4.0").mark());
+}
+
 fn run(line: &str) -> String {
     let Some((case, _)) = line.split_once("=>").filter(|_| !line.starts_with('#')) else { return line.into() };
     let columns: Vec<Words<'_>> = case.split('|').map(Words::new).collect();
@@ -47,16 +54,19 @@ fn run(line: &str) -> String {
         files: files.files(),
         mark: mark.as_ref(),
         seen: seen.as_ref(),
-        newest: seen.as_ref().and_then(|seen| seen.head).map(|_| NEWEST),
+        head: seen.as_ref().and_then(|seen| name.head(seen)),
+        cluster: cluster(name.number("cluster").unwrap_or(1)),
+        is_covered: files.has("covered"),
+        is_other_cluster_alive: name.has("alive"),
         agent: agent.circumstances(),
     };
     format!("{case}=> {}", show(decide(&facts)))
 }
 
 fn show(here: Here) -> String {
-    let Here::Ours { doubtful, is_edited, is_stopped } = here else { return format!("{here:?}") };
-    let details = [(doubtful.is_some(), ", doubtful"), (is_stopped, ", stopped"), (is_edited, ", edited")];
-    details.into_iter().filter(|(applies, _)| *applies).fold("Ours".into(), |text, (_, detail)| text + detail)
+    let Here::Ours { doubtful, is_stopped, safeguard } = here else { return format!("{here:?}") };
+    let details = [doubtful.map(|_| "doubtful"), is_stopped.then_some("stopped"), safeguard.map(Cause::as_str)];
+    details.into_iter().flatten().fold("Ours".into(), |text, detail| text + ", " + detail)
 }
 
 fn segment(number: u64) -> SegmentId {
@@ -90,6 +100,7 @@ impl<'a> Words<'a> {
         (!self.has("none")).then(|| Files {
             print: Print { content: PRINT.content + u64::from(self.has("changed")), ..PRINT },
             digest: self.has("newest").then_some(NEWEST).or(self.has("older").then_some(OLDER)),
+            directory: Some(self.has("replaced").into()),
             is_bare: self.has("bare"),
             is_volatile: self.has("volatile"),
             is_as_loaded: self.has("as-loaded"),
@@ -107,12 +118,38 @@ impl<'a> Words<'a> {
         let epoch = Epoch(self.number("epoch").unwrap_or(2));
         let left = Left { segment: segment(1), epoch, content: PRINT.content, is_bare: self.has("bare") };
         Some(Mark {
+            ancestry: (!self.has("0.4.0")).then(|| self.ancestry().into()),
             claiming: self.has("claiming"),
             digest: (held == Held::Copy).then_some(OLDER),
             snapshot: self.has("snapshot").then_some(PRINT.content),
             left: self.has("saved").then_some(left),
             ..Mark::new("app/state".parse().unwrap(), epoch, held)
         })
+    }
+
+    fn ancestry(&self) -> Ancestry {
+        let known = KnownCluster { id: cluster(1), peers: Vec::new() };
+        let mut ancestry = Ancestry::new(segment(1), known, BranchId(0xa));
+        ancestry.outline = Outline { directory: Some(0), has_visible: !self.has("bare") };
+        if self.has("unsaved") {
+            return ancestry;
+        }
+        (1..=9).for_each(|version| _ = ancestry.count_save(Version(version)));
+        ancestry.set_first_version(Version(1), OLDER);
+        let head = Head { segment: segment(1), version: Version(9), digest: NEWEST, label: None };
+        if self.has("loaded") {
+            ancestry.set_loaded(&head, BranchId(0xc));
+        }
+        if self.has("assumed") {
+            ancestry.assume(&head);
+        }
+        ancestry
+    }
+
+    fn head(&self, seen: &Seen) -> Option<Head> {
+        let version = seen.head?;
+        let label = self.get("label").map_or_else(|| format!("a:{version}:{version}"), str::to_owned).parse().ok();
+        Some(Head { segment: seen.segment, version, digest: NEWEST, label })
     }
 
     fn seen(&self) -> Option<Seen> {
@@ -127,7 +164,7 @@ impl<'a> Words<'a> {
             lease: None,
             former_owner: Default::default(),
             is_synced: false,
-            head: (!self.has("empty")).then(|| Version(self.number("imported").unwrap_or(9))),
+            head: (!self.has("empty")).then(|| Version(self.number("imported").or(self.number("head")).unwrap_or(9))),
             received: None,
             pinned: Default::default(),
         })
@@ -162,6 +199,8 @@ impl<'a> Words<'a> {
             promotion: fresh.or(self.has("resumed").then_some(Promotion::Resumed)),
             unsaved_stop: self.has("stopped").then_some(PRINT.content),
             begins_synced: self.has("sync"),
+            is_standby: self.has("standby"),
+            accepts_orphans: self.has("force"),
         }
     }
 }

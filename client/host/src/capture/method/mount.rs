@@ -66,6 +66,10 @@ impl CaptureMethod for ByMount {
         }
     }
 
+    fn is_attached(&self) -> bool {
+        self.covers_path()
+    }
+
     fn check(&self) -> Result<(), Fault> {
         if self.covers_path() { Ok(()) } else { self.context.check_path() }
     }

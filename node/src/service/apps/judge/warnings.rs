@@ -1,8 +1,9 @@
 //! Finds the reasons why an application's writes are less safe than they seem.
 
 use cairn_client_protocol::api::apps::{App, AppState, Warning, WarningKind};
-use cairn_client_protocol::status_file::overdue_after;
+use cairn_client_protocol::status_file::{PathProblem, overdue_after};
 use cairn_store::level::Level;
+use cairn_store::node::NodeName;
 use cairn_store::safety::Cause;
 
 use super::Case;
@@ -16,11 +17,13 @@ const PLACES_MAX: usize = 4;
 pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
     let all = [
         surplus_records(case),
+        covered_path(case),
         bypass(case, app),
         unfenced(case, app),
         single_copy(case),
         no_version(case, app, gaps),
         unsaved_volume(case),
+        unused_files(case),
         moved_aside(case),
         changed_files(case),
         fragile_quorum(case, app),
@@ -45,6 +48,42 @@ fn surplus_records(case: &Case<'_>) -> Option<Warning> {
         "{name} {finding}; stop that node, run `cairnd export {name} --dir {dir} --surplus --out FILE`, then remove {files}"
     );
     Some(Warning { kind: WarningKind::SurplusRecords, message, fails_health: true })
+}
+
+/// Returns the problem, the path and the node of each agent that cannot use its files.
+fn path_problems<'a>(case: &'a Case<'_>) -> impl Iterator<Item = (PathProblem, &'a str, &'a NodeName)> {
+    case.agents.iter().filter_map(|agent| {
+        let (problem, path) = agent.status.evidence.path_problem.as_ref()?;
+        Some((*problem, path.as_str(), case.judge.state.name_of(agent.node)?))
+    })
+}
+
+fn covered_path(case: &Case<'_>) -> Option<Warning> {
+    let (_, path, node) = path_problems(case).find(|(problem, ..)| *problem == PathProblem::Covered)?;
+    let message = format!(
+        "{path} on {node} no longer leads to the files of {}; undo the mount or the move, and restart that agent",
+        case.name
+    );
+    Some(Warning { kind: WarningKind::CoveredPath, message, fails_health: true })
+}
+
+fn unused_files(case: &Case<'_>) -> Option<Warning> {
+    let name = case.name;
+    let describe = |(problem, path, node)| match problem {
+        PathProblem::NeverSaved => Some(format!(
+            "{name} does not use the files in {path} on {node}, which were never saved; move them away, or make them \
+             the state there with `cairn rollback {name} --files {path}`"
+        )),
+        PathProblem::NameRemoved => Some(format!(
+            "{name} does not start on {node}, because {path} is left from before the name was removed; see its agent's log"
+        )),
+        PathProblem::OtherCluster => Some(format!(
+            "{name} does not start on {node}, because {path} belongs to another cluster that still runs; see its agent's log"
+        )),
+        PathProblem::Covered | PathProblem::Other => None,
+    };
+    let message = path_problems(case).find_map(describe)?;
+    Some(Warning { kind: WarningKind::UnusedFiles, message, fails_health: false })
 }
 
 fn bypass(case: &Case<'_>, app: &App) -> Option<Warning> {
@@ -82,8 +121,9 @@ fn moved_aside(case: &Case<'_>) -> Option<Warning> {
     let place = |node| Some(format!("{} on {}", path_on(node)?, case.judge.state.name_of(node)?));
     let places = case.judge.executors().filter_map(place).take(PLACES_MAX).reduce(|all, one| all + " and " + &one)?;
     let message = format!(
-        "files of {} that may have unsaved changes were moved aside to {places}; inspect them, then remove them",
-        case.name
+        "files of {name} that may have unsaved changes were moved aside to {places}; inspect them, then remove them, or \
+         make them the state with `cairn rollback {name} --files PATH`",
+        name = case.name
     );
     Some(Warning { kind: WarningKind::MovedAside, message, fails_health: false })
 }

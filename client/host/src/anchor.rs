@@ -1,0 +1,88 @@
+//! Notices that a path no longer leads to the files on which the agent has started.
+//!
+//! A disk that is mounted late covers the directory of a running program. The path then leads to that disk's older
+//! files. A save would make them the newest version, and a mark beside them would prove their descent.
+
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use cairn_client_protocol::fault::FileFault;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+/// The directory that contains the state and its mark, once an agent holds their lock. Clones share it.
+///
+/// It is kept open, so that its inode number can neither change nor be reused.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Anchor(Arc<Mutex<Option<Arc<File>>>>);
+
+impl Anchor {
+    /// Records the directory that contains `state` now.
+    pub(crate) fn set(&self, state: &Path) {
+        let open = |folder| OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(folder).ok();
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state.parent().and_then(open).map(Arc::new);
+    }
+
+    /// Checks that the siblings of `state` are still in that directory. The state itself may have been replaced.
+    pub(crate) fn check_folder(&self, state: &Path) -> Result<(), FileFault> {
+        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let folder = state.parent().unwrap_or(state);
+        // Without a directory, each access reports its own error.
+        let (Some(Ok(before)), Ok(now)) = (held.map(|held| held.metadata()), fs::metadata(folder)) else {
+            return Ok(());
+        };
+        match (before.dev() == now.dev(), before.ino() == now.ino()) {
+            (true, true) => Ok(()),
+            // A deleted directory has no files left with which the new ones could be confused.
+            (true, false) if before.nlink() == 0 => {
+                self.set(state);
+                Ok(())
+            }
+            _ => Err(covered(state)),
+        }
+    }
+
+    /// Also checks that nothing is mounted on `state` itself. The agent's own mount must not be there.
+    pub(crate) fn check(&self, state: &Path) -> Result<(), FileFault> {
+        self.check_folder(state)?;
+        let about = statx(CWD, state, AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
+        match about {
+            Ok(about) if about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Err(covered(state)),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn covered(state: &Path) -> FileFault {
+    let message = format!(
+        "{} no longer leads to the files on which this agent has started: a file system was mounted, or a directory moved",
+        state.display()
+    );
+    FileFault::other(message).hint("undo that to keep unsaved writes, and then restart the agent")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_may_be_replaced_and_its_directory_only_if_that_is_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, state) = (dir.path().join("disk"), dir.path().join("disk/state"));
+        fs::create_dir_all(&state).unwrap();
+        let anchor = Anchor::default();
+        anchor.set(&state);
+
+        fs::rename(&state, folder.join("old")).unwrap();
+        fs::create_dir(&state).unwrap();
+        assert_eq!(anchor.check(&state), Ok(()));
+        fs::remove_dir_all(&folder).unwrap();
+        fs::create_dir_all(&state).unwrap();
+        assert_eq!(anchor.check(&state), Ok(()));
+
+        fs::rename(&folder, dir.path().join("moved")).unwrap();
+        fs::create_dir_all(&state).unwrap();
+        assert_eq!(anchor.check(&state), Err(covered(&state)));
+    }
+}
