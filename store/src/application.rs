@@ -130,6 +130,8 @@ pub enum Report {
     Safeguard(Version, Cause),
     /// The agent's disk has no room for a save, so a safety pin on its node gives way. Since level 6.
     NoRoom,
+    /// The agent has files for a name without a version. No other node may claim it before they are saved. Since level 6.
+    HasFiles,
 }
 
 impl Report {
@@ -138,6 +140,7 @@ impl Report {
         match self {
             Self::Joined | Self::Left | Self::Pin(_) | Self::Unpin(_) | Self::Owner(..) => Level::APPLICATIONS,
             Self::Safeguard(..) | Self::NoRoom => Level::SAFETY_PINS,
+            Self::HasFiles => Level::FIRST_FILES,
         }
     }
 
@@ -148,7 +151,7 @@ impl Report {
                 Right::Save
             }
             Self::Safeguard(..) | Self::NoRoom => Right::Save,
-            Self::Joined | Self::Left | Self::Owner(..) => Right::Claim,
+            Self::Joined | Self::Left | Self::HasFiles | Self::Owner(..) => Right::Claim,
         }
     }
 }

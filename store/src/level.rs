@@ -64,6 +64,10 @@ impl Level {
     pub const SAFETY_PINS: Self = Self(6);
     /// The level from which a rollback can take given files.
     pub const GIVEN_FILES: Self = Self(6);
+    /// The level from which a rollback begins a branch.
+    pub const BRANCHES: Self = Self(6);
+    /// The level from which a name without a version waits for the files for which it was registered.
+    pub const FIRST_FILES: Self = Self(6);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(6);
 

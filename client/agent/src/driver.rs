@@ -261,7 +261,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 }
                 self.ask(versions::go_back(agent, epoch, older));
             }
-            Action::Claim { if_epoch } => self.asking.begin(name::claim(agent, if_epoch)),
+            Action::Claim { if_epoch } => self.asking.begin(name::claim(follower, if_epoch)),
             Action::Release(epoch) => {
                 // The next claim would make these reports stale.
                 self.reports.flush().await;

@@ -166,6 +166,9 @@ fn explain_steering(name: &Name, rejection: &SteerRejection) -> Error {
         SteerRejection::Preferred(_) | SteerRejection::Moving(_) | SteerRejection::RollingBack(_) => {
             (Code::Conflict, "try again in a few seconds".into())
         }
+        SteerRejection::AwaitsFiles(node) => {
+            (Code::Conflict, format!("start the agent on {node}, or end the wait with `cairn rm {name}`"))
+        }
         SteerRejection::Down(_) => (Code::Conflict, "choose another node; see `cairn node ls`".into()),
         SteerRejection::NoCopy(version) => {
             let hint = format!(

@@ -156,6 +156,7 @@ impl Backup {
             cursors,
             outages,
             safety_pins: Default::default(),
+            first_files: Default::default(),
             ..self.state.clone()
         }
     }

@@ -53,6 +53,10 @@ pub fn violations(state: &State) -> Vec<String> {
             ));
         }
     }
+    let lacks_version = |id| state.segments.get(id).is_some_and(|segment| segment.head == Version::NONE);
+    if let Some(id) = state.first_files.keys().find(|id| !lacks_version(*id)) {
+        wrong.push(format!("segment {id} waits for its first files, but has a version or does not exist"));
+    }
     if let Some(id) = state.steering.keys().find(|id| !state.segments.contains_key(*id)) {
         wrong.push(format!("segment {id} has rules or an order but is not registered"));
     }

@@ -286,6 +286,9 @@ pub enum SteerRejection {
     /// No node that is up has a good copy of the version.
     #[error("no node that is up has a good copy of version {0}")]
     NoCopy(Version),
+    /// The name has no version, and this node has its files. Since level 6.
+    #[error("it waits for the files on node {0}, which have not been saved yet")]
+    AwaitsFiles(NodeName),
 }
 
 /// Reason why a command that changes keys was rejected.

@@ -104,6 +104,8 @@ enum Item {
     Outages(NodeId, Outages),
     /// Since level 6.
     SafetyPin(SegmentId, Version, SafetyPin),
+    /// Since level 6.
+    FirstFiles(SegmentId, NodeId),
 }
 
 /// Reason why a snapshot cannot be read.
@@ -147,7 +149,8 @@ impl State {
         let keys = node_keys.len() + grants.len() + usize::from(is_key_exposed);
         let items = 1 + single.iter().sum::<usize>() + nodes + keys + names + beside + answers.len();
         let safety_pins = self.safety_pins.clone();
-        let items = items + safety_pins.len();
+        let first_files = self.first_files.clone();
+        let items = items + safety_pins.len() + first_files.len();
         let end = Item::End { items: items as u64 };
         std::iter::once(head)
             .chain(level.map(Item::Level))
@@ -175,6 +178,7 @@ impl State {
             .chain(cursors.into_iter().map(|(id, cursor)| Item::Cursor(id, cursor)))
             .chain(outages.into_iter().map(|(id, outages)| Item::Outages(id, outages)))
             .chain(safety_pins.into_iter().map(|((id, version), pin)| Item::SafetyPin(id, version, pin)))
+            .chain(first_files.into_iter().map(|(id, node)| Item::FirstFiles(id, node)))
             .chain(epochs.into_iter().map(|(name, epoch)| Item::Epoch(name, epoch)))
             .chain(gone.into_iter().map(|(id, until)| Item::Gone(id, until)))
             .chain(answers.into_iter().map(|(id, answer)| Item::Answer(id, Answer::clone(&answer))))
@@ -263,6 +267,7 @@ impl Loader {
             Item::Application(id, application) => drop(self.state.applications.insert(id, application)),
             Item::Log(id, log) => drop(self.state.logs.insert(id, log)),
             Item::SafetyPin(id, version, pin) => drop(self.state.safety_pins.insert((id, version), pin)),
+            Item::FirstFiles(id, node) => drop(self.state.first_files.insert(id, node)),
             Item::Inherited(mib) => self.state.inherited_mib = mib,
             Item::Origin(origin) => self.state.origin = Some(Arc::new(origin)),
             Item::Floor(floor) => self.state.floor = floor,
@@ -305,6 +310,7 @@ impl Loader {
             Item::Cursor(id, _) => self.state.cursors.contains_key(id),
             Item::Log(id, _) => self.state.logs.contains_key(id),
             Item::SafetyPin(id, version, _) => self.state.safety_pins.contains_key(&(*id, *version)),
+            Item::FirstFiles(id, _) => self.state.first_files.contains_key(id),
             Item::Inherited(_) => self.state.inherited_mib > 0,
             Item::Origin(_) => origin.is_some(),
             Item::Floor(_) => self.state.floor != Epoch::default(),

@@ -99,6 +99,9 @@ pub struct State {
     pub steering: OrdMap<SegmentId, Arc<Steering>>,
     /// The record of each segment that has had an agent.
     pub applications: OrdMap<SegmentId, Arc<Application>>,
+    /// The node that has the files of each segment without a version, if an agent has reported one. It may have been
+    /// removed since.
+    pub first_files: OrdMap<SegmentId, NodeId>,
     /// The safety pins of versions, including pending ones.
     pub safety_pins: OrdMap<(SegmentId, Version), SafetyPin>,
     /// The commit log that each head belongs to, if any.
@@ -209,6 +212,9 @@ impl State {
             self.take(segment.id);
             self.derive(&segment);
             self.forget_objects(&segment);
+            if segment.head != Version::NONE {
+                self.first_files.remove(&segment.id);
+            }
             self.forget_details(segment.id, |version| segment.versions.contains_key(&version));
         }
         self.segments.insert(segment.id, Arc::new(segment));
@@ -244,6 +250,7 @@ impl State {
         self.archives.remove(&id);
         self.steering.remove(&id);
         self.applications.remove(&id);
+        self.first_files.remove(&id);
         self.uploads.remove(&id);
         self.cursors.remove(&id);
         self.logs.remove(&id);

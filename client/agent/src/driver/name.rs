@@ -11,6 +11,7 @@ use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::deliver::Output;
 use cairn_client_requests::standby::{Standby, Standing};
+use cairn_store::application::Report;
 use cairn_store::digest::Digest;
 use cairn_store::segment::{Epoch, Kind, Version};
 use cairn_store::steering::Labels;
@@ -231,26 +232,39 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
 }
 
 /// Claims the name and starts renewing the lease. Without `if_epoch`, the last look has not found the name.
-pub(super) async fn claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Claim {
-    try_claim(agent, if_epoch).await.unwrap_or_else(|fault| {
+pub(super) async fn claim<H: Host>(follower: &Follower<'_, H>, if_epoch: Option<Epoch>) -> Claim {
+    let has_version = head_of(&*follower.standby.lock().await).is_some();
+    try_claim(follower.agent, if_epoch, has_version).await.unwrap_or_else(|fault| {
         let is_refused =
             matches!(&fault, Fault::Request(error) if matches!(error.code, Code::Conflict | Code::NotFound));
         Claim { event: if is_refused { Event::Refused(fault) } else { Event::Failed(fault) }, keeper: None }
     })
 }
 
-async fn try_claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>) -> Result<Claim, Fault> {
+async fn try_claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>, has_version: bool) -> Result<Claim, Fault> {
     let client = agent.host.local_client(agent.client.timeout());
     let (registered, epoch) = match if_epoch {
         Some(epoch) => (None, epoch),
         None => register(agent, &client).await.map(|new| (Some(new.segment), new.summary.epoch))?,
     };
     agent.host.check_claim().await?;
+    if !has_version && !agent.host.is_blank() && !agent.host.is_bare() {
+        reserve_for_files(agent, &client).await?;
+    }
     // Count the term from before the request is sent (R5).
     let asked = agent.host.clock().now();
     let Claimed { epoch, head, .. } = client.claim(claim_options(agent, epoch)).await?;
     let keeper = agent.config.lease.map(|span| Keeper::start(agent, epoch, Term::new(asked, span)));
     Ok(Claim { event: Event::Claimed { registered, epoch, head }, keeper })
+}
+
+/// Keeps agents without a state from claiming the name, even if the first save of these files fails (R28).
+async fn reserve_for_files<H: Host>(agent: &Agent<'_, H>, client: &Client) -> Result<(), Error> {
+    match agent.report(client, Report::HasFiles).await {
+        // A node of 0.3.0 or 0.4.0 cannot parse this report.
+        Err(error) if error.code != Code::Invalid => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Registers the name, so that its claim has an epoch to compare (R3). Fails if another node was faster.

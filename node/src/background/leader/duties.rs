@@ -153,7 +153,7 @@ async fn mark(core: &Core, state: &State, leading: Duration) {
 
 async fn expire(core: &Core, state: &State) {
     let due = state.open.iter().take_while(|(since, _)| since.after(REGISTRATION_TTL) <= state.time);
-    let due = due.map(|(_, segment)| *segment).filter(|segment| state.lease(*segment).is_none());
+    let due = due.map(|(_, segment)| *segment).filter(|segment| !state.is_in_use(*segment));
     let due: Vec<_> = due.take(EXPIRE_MAX).collect();
     for segment in due {
         propose(core, Command::Expire { segment }).await;

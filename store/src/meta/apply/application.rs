@@ -16,6 +16,11 @@ impl State {
         segment.owner == Some(node) || deputy() == Some((segment.epoch, node)) && self.lease(segment.id).is_some()
     }
 
+    /// Returns the member whose files a name without a version waits for (R28).
+    pub fn awaited_node(&self, id: SegmentId) -> Option<NodeId> {
+        self.first_files.get(&id).copied().filter(|node| self.members.contains_key(node))
+    }
+
     pub(super) fn report(&mut self, id: SegmentId, node: NodeId, report: Report, now: WallTime) -> Reply {
         self.check_executor(node)?;
         let mut application = self.application_or_new(self.segment(id)?);
@@ -30,6 +35,11 @@ impl State {
             Report::Unpin(version) => self.unpin_for_agent(id, &mut application, version)?,
             Report::Owner(epoch, report) => self.owner_report(id, &mut application, (node, epoch), report, now)?,
             Report::Safeguard(version, cause) => self.safeguard(id, version, cause, now).map(drop)?,
+            Report::HasFiles => {
+                if self.segment(id)?.head == Version::NONE && self.awaited_node(id).is_none() {
+                    self.first_files.insert(id, node);
+                }
+            }
             Report::NoRoom => {
                 if let Some(end) = self.next_to_give_way(|holder| holder == node) {
                     self.change_safety_pin(end, now)?;

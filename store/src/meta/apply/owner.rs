@@ -230,12 +230,17 @@ impl State {
         }
     }
 
+    /// Returns whether a registration without a version must not expire.
+    pub fn is_in_use(&self, id: SegmentId) -> bool {
+        self.lease(id).is_some() || self.awaited_node(id).is_some()
+    }
+
     pub(super) fn expire(&mut self, id: SegmentId) -> Reply {
         let segment = self.segment(id)?;
         if !segment.versions.is_empty() {
             return Err(Rejection::NotEmpty);
         }
-        if self.time < segment.registered.at.after(REGISTRATION_TTL) || self.lease(id).is_some() {
+        if self.time < segment.registered.at.after(REGISTRATION_TTL) || self.is_in_use(id) {
             return Err(Rejection::NotExpired);
         }
         self.end(id);

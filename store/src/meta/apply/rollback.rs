@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use crate::branch::{BRANCH_LABEL, BranchLabel};
 use crate::id::SegmentId;
 use crate::level::Level;
 use crate::meta::apply::steer::in_progress;
@@ -11,8 +12,8 @@ use crate::meta::command::{Outcome, Rejection, Reply, Request, RollBack, Scope};
 use crate::meta::reply::SteerRejection;
 use crate::meta::state::{COPIES_MAX, State};
 use crate::safety::Cause;
-use crate::segment::{Kind, Segment, Version, VersionRecord};
-use crate::steering::{GIVEN_FILES, GIVEN_TO, Order, Stage, Task, epoch_after_rollback, staging_name};
+use crate::segment::{Kind, LABELS_MAX, Segment, Version, VersionRecord};
+use crate::steering::{GIVEN_FILES, GIVEN_TO, Labels, Order, Stage, Task, epoch_after_rollback, staging_name};
 use crate::time::WallTime;
 
 /// The version whose bytes a rollback takes, with its segment and its record.
@@ -70,6 +71,18 @@ impl State {
         self.rollback_source(segment, rollback.version)
     }
 
+    /// Returns the labels of `target`, but on a new branch: no files have passed the rollback before they load it (R28).
+    fn labels_after_rollback(&self, segment: &Segment, target: Version, request: &Request) -> Labels {
+        let mut labels = self.labels_of(segment.id, target).cloned().unwrap_or_default();
+        let has_room = labels.len() < LABELS_MAX || labels.contains_key(BRANCH_LABEL);
+        if let Some(last) = BranchLabel::of(&segment.labels).filter(|_| self.level >= Level::BRANCHES && has_room) {
+            let counter = last.counter.saturating_add(1);
+            let label = BranchLabel { branch: request.id.into(), counter, version: segment.head.next() };
+            labels.insert(BRANCH_LABEL.into(), label.to_string());
+        }
+        labels
+    }
+
     pub(super) fn roll_back(
         &mut self,
         request: &Request,
@@ -112,7 +125,7 @@ impl State {
             pinned: false,
         };
         let attributes = self.attributes_of(source.id, from).cloned();
-        let labels = self.labels_of(id, rollback.version).cloned().unwrap_or_default();
+        let labels = self.labels_after_rollback(segment, rollback.version, request);
 
         let mut segment = Segment::clone(segment);
         segment.kind = source.kind;

@@ -70,6 +70,9 @@ impl State {
     /// Checks that the rules and the order let `node` claim the name. Only a claim with a lease, as agents make it,
     /// waits for the preferred node.
     pub(super) fn check_turn(&self, segment: &Segment, node: NodeId, is_leased: bool) -> Result<(), Rejection> {
+        if let Some(awaited) = self.awaited_node(segment.id).filter(|awaited| *awaited != node) {
+            return Err(SteerRejection::AwaitsFiles(self.member(awaited)?.profile.name.clone()).into());
+        }
         let Some(steering) = self.steering.get(&segment.id) else { return Ok(()) };
         let Steering { rules, left, .. } = steering.as_ref();
         let name = &self.member(node)?.profile.name;

@@ -23,7 +23,7 @@ pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
         single_copy(case),
         no_version(case, app, gaps),
         unsaved_volume(case),
-        unused_files(case),
+        awaited_files(case).or_else(|| unused_files(case)),
         moved_aside(case),
         changed_files(case),
         fragile_quorum(case, app),
@@ -65,6 +65,18 @@ fn covered_path(case: &Case<'_>) -> Option<Warning> {
         case.name
     );
     Some(Warning { kind: WarningKind::CoveredPath, message, fails_health: true })
+}
+
+/// While that node's agent owns the name, its failing saves are reported instead.
+fn awaited_files(case: &Case<'_>) -> Option<Warning> {
+    let state = case.judge.state;
+    let node = state.name_of(state.awaited_node(case.segment?.id).filter(|_| case.owning_agent().is_none())?)?;
+    let message = format!(
+        "{name} waits for the files on {node}, which have not been saved yet; start the agent there, or end the wait \
+         with `cairn rm {name}`",
+        name = case.name
+    );
+    Some(Warning { kind: WarningKind::UnusedFiles, message, fails_health: false })
 }
 
 fn unused_files(case: &Case<'_>) -> Option<Warning> {

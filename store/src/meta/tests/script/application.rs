@@ -19,6 +19,7 @@ pub(super) fn command(words: &mut Words<'_>, now: LogTime) -> Command {
         "pin" => Report::Pin(meant.unwrap()),
         "unpin" => Report::Unpin(meant.unwrap()),
         "safeguard" => Report::Safeguard(meant.unwrap(), cause(words)),
+        "has-files" => Report::HasFiles,
         "no-room" => Report::NoRoom,
         "started" => owner(OwnerReport::Started(meant)),
         "steady" => owner(OwnerReport::Steady(meant.unwrap_or_default())),
