@@ -10,7 +10,7 @@
 //! - `host`: the driver's `Host`; `capture`: its copies and cuts; `guard`: stops the application as R5 requires;
 //! - `application`: writes its state in one of several modes, and crashes, hangs or exits; `content`: that state;
 //! - `mount`: the fsyncs of `--sync`, and the check that none is lost; `commit_log`: their records;
-//! - `operator`: moves the application, rolls it back, and sets its rules;
+//! - `operator`: moves the application, rolls it back, and sets its rules; [`Hands`]: changes its files;
 //! - `ledger`: records what the agents did and reported, and checks it; `ages`: the same for their unsaved ages.
 
 mod ages;
@@ -20,6 +20,7 @@ mod commit_log;
 mod content;
 mod deployment;
 mod guard;
+mod hands;
 mod home;
 mod host;
 mod ledger;
@@ -31,4 +32,5 @@ mod supervisor;
 
 pub use application::Obstacle;
 pub use deployment::Deployment;
+pub use hands::Hands;
 pub use site::{Site, SpoolSpace};

@@ -19,6 +19,7 @@ mod founding;
 mod full;
 mod global;
 mod half_checkpoint;
+mod hands;
 mod histories;
 mod keys;
 mod large_entries;
@@ -146,6 +147,8 @@ pub static ALL: &[Play] = &[
     play!(agents, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(synced, Spec { storage: 1, applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(half_checkpoint, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
+    play!(hands, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
+    Play { name: "hands_with_a_witness", spec: hands::witnessed_spec, scenario: || whole(hands::play) },
     play!(outages, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(late_save, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(decisions, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),

@@ -20,7 +20,7 @@ use anyhow::{Context as _, anyhow};
 use cairn_node::node::RaftTimes;
 use cairn_node::support::limits::Limits;
 use cairn_store::level::Level;
-use cairn_store::node::Role;
+use cairn_store::node::{Role, WITNESS_ZONE};
 use futures::future::LocalBoxFuture;
 use turmoil::Sim;
 
@@ -40,6 +40,8 @@ pub struct Spec {
     pub executors: usize,
     /// Number of storage-only machines, named `s1`, `s2`, ….
     pub storage: usize,
+    /// Whether those machines are witnesses, which only vote.
+    pub are_witnesses: bool,
     /// Number of executors, counted from the last, that are initially off and have not joined.
     pub late: usize,
     /// Number of further clusters on the same object store, named `r1`, `r2`, …. Each is one embedded node.
@@ -131,6 +133,7 @@ impl Default for Spec {
         Self {
             executors: 3,
             storage: 0,
+            are_witnesses: false,
             late: 0,
             rivals: 0,
             zones: 0,
@@ -253,7 +256,11 @@ fn machines(spec: &Spec, seed: u64) -> Vec<Rc<Machine>> {
     let executors = names("n", spec.executors).map(|name| (name, Role::Executor));
     let storage = names("s", spec.storage).map(|name| (name, Role::Storage));
     let make = |(number, (name, role)): (usize, (String, Role))| {
-        let zone = if spec.zones == 0 { format!("zone-{name}") } else { format!("zone-{}", number % spec.zones) };
+        let zone = match spec.zones {
+            _ if role == Role::Storage && spec.are_witnesses => WITNESS_ZONE.into(),
+            0 => format!("zone-{name}"),
+            zones => format!("zone-{}", number % zones),
+        };
         Rc::new(Machine::new(&name, role, zone, spec, seed))
     };
     let machines: Vec<_> = executors.chain(storage).enumerate().map(make).collect();

@@ -263,6 +263,12 @@ fn agents_wait_for_a_port_leave_a_dead_node_and_give_up_only_a_bad_state() {
 }
 
 #[test]
+fn restored_copied_and_wiped_files_never_replace_the_newest_version() {
+    play("hands");
+    play("hands_with_a_witness");
+}
+
+#[test]
 fn last_complete_checkpoint_outlasts_torn_versions() {
     play("half_checkpoint");
 }

@@ -9,6 +9,7 @@ use cairn_client_agent::driver::{AgentConfig, SaveTerms};
 use cairn_client_agent::machine::{Capture, Settings};
 use cairn_store::application::FellBack;
 use cairn_store::name::Name;
+use cairn_store::node::NodeName;
 use tokio::time::{Instant, sleep};
 
 use super::application::{Behaviour, Obstacle, WriteMode};
@@ -87,6 +88,16 @@ impl Deployment {
     pub fn start_calm(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
         let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
         let capture = rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause]);
+        Self::start_as(cluster, rng, (Some(mode), capture), Conditions::Calm)
+    }
+
+    /// Like [`Deployment::start_calm`], in any mode that such an application can use.
+    ///
+    /// # Errors
+    /// A machine cannot take the first state.
+    pub fn start_surviving(cluster: &Cluster, rng: SplitMix) -> anyhow::Result<Self> {
+        let mode = rng.one_of([WriteMode::Renames, WriteMode::Journal]);
+        let capture = rng.one_of([Capture::Auto, Capture::Auto, Capture::Pause, Capture::Mount, Capture::Sync]);
         Self::start_as(cluster, rng, (Some(mode), capture), Conditions::Calm)
     }
 
@@ -209,6 +220,18 @@ impl Deployment {
     /// Returns the site on which the command runs, and the steps of its state.
     pub fn running(&self) -> Option<(&Rc<Site>, Vec<u64>)> {
         self.sites.iter().find(|site| site.command().is_some()).map(|site| (site, site.content().steps))
+    }
+
+    /// Returns the first site that has a state, and the steps of that state.
+    pub fn with_state(&self) -> Option<(&Rc<Site>, Vec<u64>)> {
+        self.sites.iter().map(|site| (site, site.content().steps)).find(|(_, steps)| !steps.is_empty())
+    }
+
+    /// Returns the owner of the name, once that has been claimed.
+    pub fn claimant(&self) -> Option<NodeName> {
+        let state = self.ledger.state()?;
+        let segment = state.by_name(self.name()).filter(|segment| segment.claimed.is_some())?;
+        state.name_of(segment.owner?).cloned()
     }
 
     /// Returns the step back that the cluster has recorded, unless it skips only half checkpoints.

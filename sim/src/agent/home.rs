@@ -37,6 +37,14 @@ pub(super) struct Home {
     writers: Rc<Cell<u32>>,
 }
 
+/// A copy of that directory.
+#[derive(Clone, Debug)]
+pub(super) struct Backup {
+    pub(super) state: Option<Vec<u8>>,
+    pub(super) mark: Option<Mark>,
+    pub(super) is_volatile: bool,
+}
+
 /// A process's write handle to the state file.
 pub(super) struct Open(Rc<Cell<u32>>);
 
@@ -152,6 +160,24 @@ impl Home {
         self.disk.with_files(|files| files.rename(STATE, ASIDE)).ok()?;
         self.changed(now, true);
         Some(ASIDE.into())
+    }
+
+    pub(super) fn backup(&self) -> Backup {
+        Backup { state: self.read(), mark: self.read_mark(), is_volatile: self.is_volatile() }
+    }
+
+    /// Replaces the files durably. The machine must be off.
+    pub(super) fn restore(&self, backup: &Backup) -> io::Result<()> {
+        let mark = backup.mark.as_ref().map(serde_json::to_vec).transpose()?;
+        let contents = [(STATE, backup.state.clone()), (MARK, mark), (VOLATILE, backup.is_volatile.then(Vec::new))];
+        self.disk.with_files(|files| {
+            for (path, bytes) in contents {
+                files.remove(path);
+                bytes.map(|bytes| put(files, DRAFT, path, &bytes, true)).transpose()?;
+            }
+            files.sync_folder(FOLDER);
+            Ok(())
+        })
     }
 
     /// Reads the mark. A corrupt mark counts as missing.

@@ -192,7 +192,7 @@ impl Ledger {
     }
 
     /// Returns the newest state of any node.
-    fn state(&self) -> Option<State> {
+    pub(super) fn state(&self) -> Option<State> {
         let views = self.cluster.machines().iter().filter_map(|machine| machine.view());
         views.max_by_key(|view| view.state.revision).map(|view| view.state)
     }

@@ -241,7 +241,11 @@ pub(super) async fn claim<H: Host>(follower: &Follower<'_, H>, if_epoch: Option<
     })
 }
 
-async fn try_claim<H: Host>(agent: &Agent<'_, H>, if_epoch: Option<Epoch>, has_version: bool) -> Result<Claim, Fault> {
+async fn try_claim<H: Host>(
+    agent: &Agent<'_, H>,
+    if_epoch: Option<Epoch>,
+    has_version: bool,
+) -> Result<Claim, Fault> {
     let client = agent.host.local_client(agent.client.timeout());
     let (registered, epoch) = match if_epoch {
         Some(epoch) => (None, epoch),

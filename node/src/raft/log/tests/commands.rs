@@ -69,7 +69,12 @@ fn commands_for_safety_pins_match_their_fixture() {
 #[test]
 fn report_of_first_files_matches_its_fixture() {
     let request = Request { id: RequestId(Uuid::from_u128(5)), until: LogTime(6) };
-    let command = Command::Report { request, segment: SegmentId(Uuid::from_u128(1)), node: NodeId(2), report: Report::HasFiles };
+    let command = Command::Report {
+        request,
+        segment: SegmentId(Uuid::from_u128(1)),
+        node: NodeId(2),
+        report: Report::HasFiles,
+    };
     assert_eq!(command.level(), Level(6));
     assert_written_as("log-commands-first-files.bin", vec![command]);
 }
