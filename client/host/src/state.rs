@@ -351,6 +351,23 @@ pub fn read_mark_of(path: &Path) -> Option<Mark> {
     serde_json::from_str(&read_text(&sibling(path, ".", MARK_SUFFIX)).ok()?).ok()
 }
 
+/// Lets the next agent make the files at `path` the first version, wherever they are left from. No agent may be running.
+/// Returns whether they have had a version.
+pub fn accept_as_first(path: &Path) -> Result<bool, FileFault> {
+    let Some(mut mark) = read_mark_of(path) else { return Ok(false) };
+    let has_had_version = mark.ancestry.as_mut().is_some_and(|ancestry| ancestry.forget_base());
+    if has_had_version {
+        let state = StatePath {
+            path: path.into(),
+            is_folder: false,
+            selection: Selection::default(),
+            anchor: Anchor::default(),
+        };
+        state.write_mark(&mark)?;
+    }
+    Ok(has_had_version)
+}
+
 /// Makes a file or a directory tree durable.
 fn sync_content(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;

@@ -15,9 +15,10 @@ use std::path::{Path, PathBuf};
 
 use cairn_client_files::folder_of;
 use cairn_client_host::local_node::Home;
-use cairn_client_host::state::read_mark_of;
+use cairn_client_host::state::{accept_as_first, read_mark_of};
 use cairn_client_protocol::api::Code;
 use cairn_client_protocol::api::apps::WarningKind;
+use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::output::Output;
@@ -108,7 +109,7 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         }
         workload.fetch_images().await?;
     }
-    if changed || !is_active {
+    if changed || !is_active || is_refusing(&plan, &target).await? {
         if !is_active && let Target::Cluster { home, .. } = &target {
             // An agent that was started by hand has the lock.
             unit.stop().await?;
@@ -133,6 +134,12 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
     warnings.iter().for_each(|warning| output.warn(&warning.message));
     output.print(&Added { node: Some(node), owner, ..added })
+}
+
+/// Returns whether an active agent may be waiting because it refuses its files: the name has neither a version nor an owner.
+async fn is_refusing(plan: &Plan, target: &Target) -> Result<bool, Report> {
+    let Target::Cluster { client, .. } = target else { return Ok(false) };
+    Ok(size_in_cluster(client, &plan.run.name).await?.is_none())
 }
 
 /// Checks that the data has room here and on other nodes. Returns whether it becomes the first version.
@@ -210,6 +217,13 @@ async fn install(plan: &Plan, unit: &Unit, is_first: bool, output: &Output) -> R
     }
     create_folders(plan).map_err(Report::io(format!("cannot create {}", plan.run.state.display())))?;
     unit.stop().await?;
+    let state = &plan.run.state;
+    if is_first && accept_as_first(state).map_err(Fault::from)? {
+        output.warn(&format!(
+            "{} is left from a removed name or another cluster, and becomes version 1",
+            state.display()
+        ));
+    }
     if let Some(workload) = &plan.workload {
         workload.stop_unsupervised().await?;
         if is_first {

@@ -140,6 +140,11 @@ impl Ancestry {
         self.base.is_some()
     }
 
+    /// Lets the files become the first version of another registration. Returns whether that changes anything.
+    pub fn forget_base(&mut self) -> bool {
+        self.base.take().is_some()
+    }
+
     /// Begins a branch.
     pub fn fork(&mut self, branch: BranchId) {
         let listed = self.earlier.iter().map(|(_, counter)| *counter).max().unwrap_or(0).max(self.forgotten);
