@@ -187,6 +187,13 @@ part_databases() {
     tests/databases.sh "$programs"
 }
 
+part restores 'PostgreSQL through a late disk, a restored machine and a removed name' \
+    "$host $packaged client/agent client/service tests/restores.sh"
+part_restores() {
+    build cairn cairnd
+    tests/restores.sh "$programs"
+}
+
 part runbooks "the operator's runbooks as they are written, on machines with the package" \
     "$packaged node/src/bin docs/operations.md docs/global-storage.md tests/runbooks.sh"
 part_runbooks() {
