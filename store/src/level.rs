@@ -6,7 +6,7 @@
 //! | 3 | 0.2.0 | [`Command::Raise`](crate::meta::Command::Raise); the level in snapshots; members introduce themselves as JSON; keys; attributes of files; transfers in ranges; the journal of small copies; rules, orders and labels of versions |
 //! | 4 | 0.3.0 | version 3 of `node.toml`; patches, on disk and between members; measured space; retention during an upload; applications; retention when its rules change; a bound on removed segments; a directory as the first version of any name |
 //! | 5 | 0.4.0 | version 4 of `node.toml`; the removal of a segment that depends on its newest version; commit logs |
-//! | 6 | 0.5.0 | version 5 of `node.toml` |
+//! | 6 | 0.5.0 | version 5 of `node.toml`; safety pins; a rollback to given files; a new branch at a rollback; a name that waits for its first files |
 //!
 //! The level is part of the replicated state. The leader raises it when every member runs a build that supports the
 //! next level. Until then, any node can be downgraded. Each new feature belongs to a level from its first release: a

@@ -40,9 +40,10 @@ const CLIENT_PARTS: [&str; 13] = [
 const SIM_MODULES: [&str; 4] = ["expect", "history", "invariants", "linear"];
 
 /// The modules of `store` that `store::meta` and `store::plan` may import: the basic types, and themselves.
-const BASIC_MODULES: [&str; 18] = [
+const BASIC_MODULES: [&str; 19] = [
     "access",
     "attributes",
+    "branch",
     "commit_log",
     "name",
     "id",
