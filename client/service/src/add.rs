@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use cairn_client_files::folder_of;
 use cairn_client_host::local_node::Home;
 use cairn_client_host::state::{accept_as_first, read_mark_of};
-use cairn_client_protocol::api::Code;
 use cairn_client_protocol::api::apps::WarningKind;
+use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::globals::Globals;
@@ -176,10 +176,22 @@ async fn check_data(plan: &Plan, target: &Target, output: &Output) -> Result<boo
         checks::room(&[(&run.state, arriving), (&node_dir, copies * saved_size.unwrap_or(first_size))])?;
     }
     if let Target::Cluster { home, client } = target {
+        if saved_size.is_none() {
+            check_not_awaiting(client, &run.name, &home.node).await?;
+        }
         checks::cluster(&client.nodes().await?, &home.node, first_size, run.sync && !run.allow_single_copy)?
             .inspect(|warning| output.warn(warning));
     }
     Ok(saved_size.is_none())
+}
+
+/// Fails if the name waits for the files of another node: the application would be stopped here, and start nowhere.
+async fn check_not_awaiting(client: &Client, name: &Name, here: &NodeName) -> Result<(), Report> {
+    let app = client.apps(name.as_str()).await?.apps.into_iter().find(|app| app.name == *name);
+    let Some(node) = app.and_then(|app| app.awaited_node).filter(|node| node != here) else { return Ok(()) };
+    let message = format!("{name} waits for the files on {node}, which have not been saved yet");
+    let hint = format!("start the agent on {node}, or end the wait with `cairn rm {name}`");
+    Err(Error::new(Code::Conflict, message).hint(hint).into())
 }
 
 async fn size_in_cluster(client: &Client, name: &Name) -> Result<Option<u64>, Report> {

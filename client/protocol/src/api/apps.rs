@@ -92,6 +92,9 @@ pub struct App {
     /// The takeover by the owner's agent. `None` if that agent has not stood by for another node.
     #[serde(default)]
     pub takeover: Option<Takeover>,
+    /// The node whose files the name waits for, until it has a version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_node: Option<NodeName>,
 }
 
 /// A change of the owner, as the new owner's agent has measured it.

@@ -23,7 +23,7 @@ use cairn_store::application::{Application, FellBack};
 use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
-use cairn_store::node::Role;
+use cairn_store::node::{NodeName, Role};
 use cairn_store::segment::Segment;
 use cairn_store::steering::Rules;
 use cairn_store::time::WallTime;
@@ -256,7 +256,12 @@ impl Case<'_> {
             mode: setup.mode,
             addresses: setup.addresses,
             takeover: activity.and_then(|activity| activity.takeover),
+            awaited_node: self.awaited_node().cloned(),
         }
+    }
+
+    fn awaited_node(&self) -> Option<&NodeName> {
+        self.judge.state.name_of(self.judge.state.awaited_node(self.segment?.id)?)
     }
 
     fn standbys(&self) -> Vec<Standby> {

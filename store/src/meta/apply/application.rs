@@ -16,9 +16,12 @@ impl State {
         segment.owner == Some(node) || deputy() == Some((segment.epoch, node)) && self.lease(segment.id).is_some()
     }
 
-    /// Returns the member whose files a name without a version waits for (R28).
+    /// Returns the member whose files a name without a version waits for (R28). It does not wait for one that may
+    /// never own it.
     pub fn awaited_node(&self, id: SegmentId) -> Option<NodeId> {
-        self.first_files.get(&id).copied().filter(|node| self.members.contains_key(node))
+        let member = self.members.get(self.first_files.get(&id)?)?;
+        let never = self.steering.get(&id).map(|steering| &steering.rules.placement.never);
+        never.is_none_or(|never| !never.contains(&member.profile.name)).then_some(member.id)
     }
 
     pub(super) fn report(&mut self, id: SegmentId, node: NodeId, report: Report, now: WallTime) -> Reply {

@@ -69,8 +69,7 @@ fn covered_path(case: &Case<'_>) -> Option<Warning> {
 
 /// While that node's agent owns the name, its failing saves are reported instead.
 fn awaited_files(case: &Case<'_>) -> Option<Warning> {
-    let state = case.judge.state;
-    let node = state.name_of(state.awaited_node(case.segment?.id).filter(|_| case.owning_agent().is_none())?)?;
+    let node = case.awaited_node().filter(|_| case.owning_agent().is_none())?;
     let message = format!(
         "{name} waits for the files on {node}, which have not been saved yet; start the agent there, or end the wait \
          with `cairn rm {name}`",
