@@ -5,6 +5,8 @@ use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 
 use cairn_store::proc;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::io::Errno;
 
 /// Fails with `ResourceBusy` if `path` is a mount point or contains one. Symbolic links are not followed. Succeeds if
 /// the kernel's mount table cannot be read.
@@ -13,7 +15,8 @@ pub fn check_unmounted(path: &Path) -> Result<()> {
         return Ok(());
     }
     let Ok(mounts) = proc::mounts() else { return Ok(()) };
-    match first_in(&fs::canonicalize(path)?, mounts.into_iter().map(|mount| mount.point)) {
+    let folder = fs::canonicalize(path)?;
+    match inside(&folder, mounts.into_iter().map(|mount| mount.point)).find(|point| !is_covered(point)) {
         None => Ok(()),
         Some(point) => {
             Err(Error::new(ErrorKind::ResourceBusy, format!("a file system is mounted at {}", point.display())))
@@ -21,9 +24,18 @@ pub fn check_unmounted(path: &Path) -> Result<()> {
     }
 }
 
-/// Returns the first mount point at or below `folder`.
-fn first_in(folder: &Path, points: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
-    points.into_iter().find(|point| point.starts_with(folder))
+/// Returns the mount points at or below `folder`.
+fn inside(folder: &Path, points: impl IntoIterator<Item = PathBuf>) -> impl Iterator<Item = PathBuf> {
+    points.into_iter().filter(move |point| point.starts_with(folder))
+}
+
+/// Returns whether a later mount on a directory above hides this one. The kernel still lists it.
+fn is_covered(point: &Path) -> bool {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    match statx(CWD, point, flags, StatxFlags::empty()) {
+        Ok(about) => (about.stx_attributes_mask - about.stx_attributes).contains(StatxAttributes::MOUNT_ROOT),
+        Err(error) => error == Errno::NOENT,
+    }
 }
 
 #[cfg(test)]
@@ -39,7 +51,7 @@ mod tests {
             ("/srv/my app/share/in", None),
         ] {
             let points = ["/", "/srv/my app/share"].map(PathBuf::from);
-            assert_eq!(first_in(Path::new(folder), points), found.map(PathBuf::from), "{folder}");
+            assert_eq!(inside(Path::new(folder), points).next(), found.map(PathBuf::from), "{folder}");
         }
         assert_eq!(check_unmounted(Path::new("/proc")).unwrap_err().kind(), ErrorKind::ResourceBusy);
     }
