@@ -8,6 +8,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cairn_client_files::sibling;
+use cairn_client_files::synced::MARK_SUFFIX;
 use cairn_client_protocol::fault::FileFault;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
@@ -34,8 +36,8 @@ impl Anchor {
         };
         match (before.dev() == now.dev(), before.ino() == now.ino()) {
             (true, true) => Ok(()),
-            // A deleted directory has no files left with which the new ones could be confused.
-            (true, false) if before.nlink() == 0 => {
+            // A command may delete its directory and begin anew. One with a mark, though, was restored from a backup.
+            (true, false) if before.nlink() == 0 && !sibling(state, ".", MARK_SUFFIX).exists() => {
                 self.set(state);
                 Ok(())
             }
@@ -56,7 +58,7 @@ impl Anchor {
 
 fn covered(state: &Path) -> FileFault {
     let message = format!(
-        "{} no longer leads to the files on which this agent has started: a file system was mounted, or a directory moved",
+        "{} no longer leads to the files on which this agent has started: a file system was mounted, or a directory replaced",
         state.display()
     );
     FileFault::other(message).hint("undo that to keep unsaved writes, and then restart the agent")
@@ -84,5 +86,11 @@ mod tests {
         fs::rename(&folder, dir.path().join("moved")).unwrap();
         fs::create_dir_all(&state).unwrap();
         assert_eq!(anchor.check(&state), Err(covered(&state)));
+
+        anchor.set(&state);
+        fs::remove_dir_all(&folder).unwrap();
+        fs::create_dir_all(&state).unwrap();
+        fs::write(folder.join(".state.cairn"), "").unwrap();
+        assert_eq!(anchor.check(&state), Err(covered(&state)), "a restored backup");
     }
 }
