@@ -36,7 +36,11 @@ impl Lineage {
     /// Returns the mark for this segment, which has none of the former pins. `before` belongs to the given mark.
     pub fn translate(&self, mark: Mark, before: Option<Self>) -> Mark {
         if before.is_none_or(|before| !self.continues(&before, mark.epoch)) {
-            return Mark { ancestry: mark.ancestry, ..Mark::new(mark.name, Epoch::default(), mark.held) };
+            return Mark {
+                ancestry: mark.ancestry,
+                left: mark.left,
+                ..Mark::new(mark.name, Epoch::default(), mark.held)
+            };
         }
         let mut ancestry = mark.ancestry;
         if let Some(ancestry) = &mut ancestry {
