@@ -190,7 +190,8 @@ pub trait StateFiles {
     /// Returns whether there is no state yet. An empty directory may count as none.
     fn is_blank(&self) -> bool;
 
-    /// Returns whether the state is a *bare* directory: the names of all its entries start with a dot.
+    /// Returns whether the state is a *bare* directory: the names of all its entries start with a dot. It may be
+    /// called while the command runs on the agent's mount.
     fn is_bare(&self) -> bool;
 
     /// Returns a number that changes when the directory is replaced, or `None` if the state is no directory.

@@ -111,14 +111,19 @@ fn disk_that_is_restored_from_a_backup_gets_the_newest_version() {
 
 #[test]
 fn directory_that_is_emptied_after_a_crash_is_loaded() {
-    let cluster = Cluster::start(2, 0);
-    let machine = Machine::new(&cluster, "h1");
-    let mut agent = machine.run(&cluster, "n1", &[], "nothing");
-    fs::write(machine.state.join(".lock"), "").unwrap();
-    machine.save(&mut agent, "data");
-    crash(agent);
-    fs::remove_file(machine.state.join("data")).unwrap();
-    machine.run(&cluster, "n1", &[], "data");
+    for mode in ["--capture=auto"].into_iter().chain(can_use_fuse().then_some("--capture=mount")) {
+        let cluster = Cluster::start(2, 0);
+        let machine = Machine::new(&cluster, "h1");
+        let mut agent = machine.run(&cluster, "n1", &[mode], "nothing");
+        fs::write(machine.state.join(".lock"), "").unwrap();
+        machine.save(&mut agent, "data");
+        crash(agent);
+        if mode == "--capture=mount" {
+            Run::of(Command::new("umount").arg("--lazy").arg(machine.disk.join("state"))).expect(0);
+        }
+        fs::remove_file(machine.state.join("data")).unwrap();
+        machine.run(&cluster, "n1", &[mode], "data");
+    }
 }
 
 #[test]

@@ -101,11 +101,13 @@ pub(super) async fn label_save<H: Host>(agent: &Agent<'_, H>, version: Version) 
     let branch = &agent.branch;
     let label = branch.change(|ancestry| ancestry.count_save(version))?;
     if !branch.is_mounted.get() {
-        branch.change(|ancestry| ancestry.outline.has_visible = outline(agent.host).has_visible);
+        branch.change(|ancestry| ancestry.outline = outline(agent.host));
     } else if agent.config.settings.capture == Capture::Sync {
         // Volatile files never continue, so an fsync need not wait for this disk.
         branch.is_deferred.set(true);
         return Some(label);
+    } else {
+        branch.change(|ancestry| ancestry.outline.has_visible = !agent.host.is_bare());
     }
     agent.rewrite_mark().await.then_some(label)
 }

@@ -7,6 +7,7 @@ mod context;
 mod mirror;
 mod mount;
 
+use std::fs::File;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -65,6 +66,11 @@ pub(crate) trait CaptureMethod: Send + Sync {
 
     /// Gives up its files in the spool, which has hung.
     fn leave_spool(&self) {}
+
+    /// Returns the directory below the mount, if there is one.
+    fn below(&self) -> Option<Arc<File>> {
+        None
+    }
 
     /// Returns the fsyncs that wait for a save. `None` without `--sync`.
     fn fsyncs(&self) -> Option<&Fsyncs> {

@@ -47,6 +47,8 @@ pub(crate) struct MountedState {
     pub(crate) fsyncs: Option<Arc<Fsyncs>>,
     /// `None` between two runs. It changes only while `cuts` is locked.
     mount: Mutex<Option<Arc<Mount>>>,
+    /// The directory below the mount, for as long as the path must not be used.
+    below: Mutex<Option<Arc<File>>>,
     /// Locked before the reader's series.
     cuts: Mutex<Cuts>,
     flusher: Mutex<Flusher>,
@@ -82,6 +84,7 @@ impl MountedState {
             tracker: Arc::default(),
             fsyncs: (reader.setup.capture == Capture::Sync).then(Arc::default),
             mount: Mutex::default(),
+            below: Mutex::default(),
             cuts: Mutex::default(),
             flusher: Mutex::default(),
             bypasses: Bypasses::default(),
@@ -93,6 +96,11 @@ impl MountedState {
     /// Returns the mount, if the command is running.
     pub(crate) fn active(&self) -> Option<Arc<Mount>> {
         lock(&self.mount).clone()
+    }
+
+    /// Returns the directory below the mount, if the command is running.
+    pub(crate) fn below(&self) -> Option<Arc<File>> {
+        lock(&self.below).clone()
     }
 
     /// Returns a file that another process has changed or holds open for writing below the mount, relative to the state.
@@ -139,6 +147,7 @@ impl MountedState {
                     reader.setup.damage.report(error);
                 }
             });
+            *lock(&state.below) = Some(Arc::new(state.open()?));
             let mount = Mount::new(
                 path,
                 state.open()?,
@@ -147,7 +156,8 @@ impl MountedState {
                 state.fsyncs.clone(),
                 on_write_error,
                 state.reader.setup.size_limit.clone(),
-            )?;
+            );
+            let mount = mount.inspect_err(|_| *lock(&state.below) = None)?;
             *lock(&state.mount) = Some(Arc::new(mount));
             Ok(())
         });
@@ -164,6 +174,7 @@ impl MountedState {
             state.is_closing.store(false, Ordering::Relaxed);
             mount.close();
             *lock(&state.mount) = None;
+            *lock(&state.below) = None;
             state.discard_cut(&mut cuts);
             // The recorded changes must not excuse later ones. Without a listing, all files count as changed.
             cuts.listing.take_if(|listing| state.tracker.freeze(listing).is_err());

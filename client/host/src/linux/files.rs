@@ -1,17 +1,19 @@
 //! The host's state path, and the mark beside it.
 
-use std::fs::{self, DirEntry};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use cairn_client_agent::host::StateFiles;
 use cairn_client_agent::machine::{Mark, Print, Topic};
 use cairn_client_files::replaced;
+use cairn_client_files::tree::open_root;
 use cairn_client_protocol::api::Loaded;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::load::LoadOptions;
 use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
+use rustix::fs::{Dir, DirEntry};
 
 use super::LinuxHost;
 use crate::capture::side_file;
@@ -28,8 +30,11 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     }
 
     fn is_bare(&self) -> bool {
-        let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
-        fs::read_dir(self.state.path()).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
+        let is_hidden = |entry: DirEntry| entry.file_name().to_bytes().starts_with(b".");
+        let Some(root) = self.method.below().or_else(|| open_root(self.state.path()).ok().map(Arc::new)) else {
+            return false;
+        };
+        Dir::read_from(root).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
     }
 
     fn directory_id(&self) -> Option<u64> {

@@ -1,5 +1,6 @@
 //! Capture with `--capture mount` and `--sync`. The mount covers the path only while the command runs.
 
+use std::fs::File;
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
@@ -100,6 +101,10 @@ impl CaptureMethod for ByMount {
 
     fn syncs_at_save(&self) -> bool {
         false
+    }
+
+    fn below(&self) -> Option<Arc<File>> {
+        self.state.below()
     }
 
     fn fsyncs(&self) -> Option<&Fsyncs> {
