@@ -80,10 +80,17 @@ impl SafetyPin {
 /// Chooses the pin that ends because there are more than [`SAFETY_PINS_MAX`]. `pins` ascend, and the last one is new.
 ///
 /// A pin for shrinking goes first, so it displaces no other kind. If a state has shrunk in consecutive versions, the
-/// first of those is the most complete, and the others go before it.
-pub fn displaced(pins: &[(Version, Cause)], is_held: impl Fn(Version) -> bool) -> Option<Version> {
+/// first of those is the most complete, and the others go before it. Next is the smallest earlier version, so that a
+/// journal which comes and goes cannot displace the pin for a real loss.
+pub fn displaced(
+    pins: &[(Version, Cause)],
+    is_held: impl Fn(Version) -> bool,
+    size_of: impl Fn(Version) -> u64,
+) -> Option<Version> {
+    let new = pins.last()?.0;
     let shrunk = || pins.iter().filter(|(_, cause)| *cause == Cause::Shrunk).map(|(version, _)| *version);
     let continued = shrunk().find(|version| shrunk().any(|earlier| earlier.next() == *version));
+    let smallest = || shrunk().min_by_key(|version| (*version == new, size_of(*version)));
     let oldest = || pins.iter().map(|(version, _)| *version).find(|version| !is_held(*version));
-    continued.or_else(|| shrunk().next()).or_else(oldest).filter(|_| pins.len() > SAFETY_PINS_MAX)
+    continued.or_else(smallest).or_else(oldest).filter(|_| pins.len() > SAFETY_PINS_MAX)
 }

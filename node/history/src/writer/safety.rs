@@ -39,7 +39,7 @@ impl Writer {
         let lasting = stored.iter().filter(|note| pins.contains(&note.version) && lasts(note));
         let mut wanted: Vec<SafetyNote> = lasting.copied().chain(new).collect();
         let causes: Vec<_> = wanted.iter().map(|note| (note.version, note.cause)).collect();
-        let surplus = displaced(&causes, |_| false);
+        let surplus = displaced(&causes, |_| false, |_| 0);
         wanted.retain(|note| Some(note.version) != surplus);
 
         for note in wanted.iter().filter(|note| !stored.contains(note)) {

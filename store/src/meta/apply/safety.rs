@@ -106,7 +106,8 @@ impl State {
         }
         let all: Vec<_> = self.safety_pins_of(segment).map(|(version, pin)| (version, pin.cause)).collect();
         let is_held = |version| self.safety_pins.get(&(segment.id, version)).is_some_and(|it| it.held_for.is_some());
-        if let Some(version) = displaced(&all, is_held) {
+        let size_of = |version| segment.versions.get(&version).map_or(0, |record| record.size);
+        if let Some(version) = displaced(&all, is_held, size_of) {
             self.safety_pins.remove(&(segment.id, version));
         }
     }
