@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_client_files::sibling;
 use cairn_client_files::synced::MARK_SUFFIX;
+use cairn_client_mount::has_foreign_mount;
 use cairn_client_protocol::fault::FileFault;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
@@ -45,6 +46,12 @@ impl Anchor {
         }
     }
 
+    /// Also checks that no mount but the agent's own is on `state` itself.
+    pub(crate) fn check_beside_mount(&self, state: &Path) -> Result<(), FileFault> {
+        self.check_folder(state)?;
+        if has_foreign_mount(state) { Err(covered(state)) } else { Ok(()) }
+    }
+
     /// Also checks that nothing is mounted on `state` itself. The agent's own mount must not be there.
     pub(crate) fn check(&self, state: &Path) -> Result<(), FileFault> {
         self.check_folder(state)?;
@@ -56,12 +63,15 @@ impl Anchor {
     }
 }
 
+/// The way out for an operator. A plain restart would continue from the newest version.
+pub(crate) const UNCOVER_HINT: &str = "undo that to keep unsaved writes, and then restart the agent";
+
 fn covered(state: &Path) -> FileFault {
     let message = format!(
         "{} no longer leads to the files on which this agent has started: a file system was mounted, or a directory replaced",
         state.display()
     );
-    FileFault::other(message).hint("undo that to keep unsaved writes, and then restart the agent")
+    FileFault::other(message).hint(UNCOVER_HINT)
 }
 
 #[cfg(test)]

@@ -47,6 +47,7 @@ use super::state::StatePath;
 use super::status::StatusReporter;
 use super::volatile::VolatileMarker;
 use super::workload::{Launch, Workload};
+use crate::anchor::UNCOVER_HINT;
 
 /// The application that an agent runs. Under a cluster manager, it is the default: there is none.
 #[derive(Clone, Default)]
@@ -181,6 +182,7 @@ pub async fn run_agent(
         Exit::NodeReplaced => Ok(End::NodeReplaced),
         Exit::Fault(fault) => Err(fault.into()),
         Exit::Failed { code, message, hint } => {
+            let hint = if host.state.check_beside_mount().is_err() { UNCOVER_HINT.into() } else { hint };
             Err(Report { exit: code, hint: Some(hint), ..Report::internal(message) })
         }
     }

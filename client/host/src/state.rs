@@ -143,6 +143,11 @@ impl StatePath {
         self.anchor.check_folder(&self.path)
     }
 
+    /// Also checks that no mount but the agent's own is on the path itself.
+    pub(crate) fn check_beside_mount(&self) -> Result<(), FileFault> {
+        self.anchor.check_beside_mount(&self.path)
+    }
+
     /// Also checks that nothing is mounted on the path itself.
     pub(crate) fn check_uncovered(&self) -> Result<(), FileFault> {
         self.anchor.check(&self.path)

@@ -171,7 +171,7 @@ impl StatusWriter {
 
     fn check_covered(&mut self) {
         let has_own_mount = matches!(self.setup.mode, Some(Mode::Mount | Mode::Sync));
-        let checked = if has_own_mount { self.state.check_folder() } else { self.state.check_uncovered() };
+        let checked = if has_own_mount { self.state.check_beside_mount() } else { self.state.check_uncovered() };
         if let (Err(fault), false) = (&checked, self.is_covered) {
             tracing::warn!("{fault}");
         }

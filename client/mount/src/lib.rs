@@ -81,6 +81,7 @@ use self::descriptors::{open_entry, reopen};
 pub use self::fsyncs::Fsyncs;
 use self::gate::Gate;
 use self::inodes::Inodes;
+pub use self::mountinfo::has_foreign_mount;
 pub use self::overlay::copy_up_links;
 use self::passthrough::Passthrough;
 use self::quota::Quota;

@@ -38,6 +38,16 @@ pub(super) fn at(path: &Path) -> Option<(Entry, File)> {
     Some((entry, root))
 }
 
+/// Returns whether the topmost mount at `path` is not Cairn's.
+pub fn has_foreign_mount(path: &Path) -> bool {
+    let is_foreign = || {
+        let root = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?);
+        let (id, point) = (proc::mount_id(&root).ok()??, fs::read_link(descriptor_path(&root)).ok()?);
+        Some(proc::mounts().ok()?.iter().any(|mount| mount.id == id && mount.point == point && mount.kind != TYPE))
+    };
+    is_foreign() == Some(true)
+}
+
 fn recognise(mount: proc::Mount) -> Option<Entry> {
     let proc::Mount { id, device: (0, connection), point, kind, source, options, .. } = mount else { return None };
     let user = options.split(',').find_map(|option| option.strip_prefix("user_id="))?.parse().ok()?;

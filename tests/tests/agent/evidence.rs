@@ -195,9 +195,24 @@ fn disk_that_is_mounted_late_is_neither_saved_nor_marked() {
         assert_eq!(until_warning(&cluster, "covered_path")["fails_health"], true, "{mode}");
         let ended = stop(agent).expect(1);
         assert!(ended.error().to_string().contains("no longer leads"), "{mode}: {ended:?}");
+        assert!(ended.error()["hint"].to_string().contains("undo that"), "{mode}: {ended:?}");
         assert_eq!(fs::read_dir(&machine.disk).unwrap().count(), 1, "{mode}: nothing is written beside the state");
         machine.run(&cluster, "n1", &[mode], "confirmed");
     }
+}
+
+#[test]
+fn mount_over_the_mount_of_the_agent_fails_health() {
+    if !can_use_fuse() {
+        return;
+    }
+    let cluster = Cluster::start(2, 0);
+    let machine = Machine::with_data(&cluster, "h1", "first");
+    let agent = machine.run(&cluster, "n1", &["--sync"], "first");
+    let cover = Mount::small(&machine.disk.join("state"), 1 << 20).unwrap();
+    assert_eq!(until_warning(&cluster, "covered_path")["fails_health"], true);
+    drop(cover);
+    stop(agent).expect(0);
 }
 
 #[test]
