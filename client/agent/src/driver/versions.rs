@@ -106,6 +106,10 @@ pub(super) async fn unpin<H: Host>(agent: &Agent<'_, H>, version: Version) -> Ev
 
 /// Gives the newest version a safety pin.
 pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, cause: Cause) -> Event {
+    if cause == Cause::Changed {
+        let state = agent.config.settings.state.display();
+        tracing::warn!("{state} was changed during a stop; a rollback to version {version} undoes that");
+    }
     match agent.report(&agent.committer(), Report::Safeguard(version, cause)).await {
         Ok(is_set) => Event::Safeguarded(is_set),
         // A node of 0.3.0 or 0.4.0 cannot parse this report. Another process may also have saved a version.
