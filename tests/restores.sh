@@ -73,6 +73,21 @@ crashed_service_waits_after_the_removal() {
     exits 1 pgrep -x postgres
 }
 
+name_waits_for_the_files_of_another_machine() {
+    is_awaited() { cairn apps first 2>&1 | grep 'waits for the files on h2'; }
+    eventually is_awaited
+    exits 4 cairn service add first --state /srv/first -- sleep 1d |& grep 'waits for the files on h2'
+    exits 1 test -e /etc/systemd/system/cairn-run@first.service
+    eventually cairn rm first --yes
+}
+
+# This one runs on h2.
+agent_dies_before_the_first_save() {
+    echo data > /srv/first
+    # shellcheck disable=SC2016
+    exits 137 cairn run first --state /srv/first --before-save 'kill -9 $PPID' -- true
+}
+
 write() {
     check h1 insert_ten_rows
     rows=$((rows + 10))
@@ -117,6 +132,8 @@ check h1 cairn-setup init --name h1 --advertise 10.78.0.1
 for machine in h2 h3; do
     check $machine cairn-setup join --name $machine --token "$(debian_run h1 cairn node invite | grep -o 'cairn-join:.*')"
 done
+check h2 agent_dies_before_the_first_save
+check h1 name_waits_for_the_files_of_another_machine
 check h1 create_database
 
 # No other machine has an agent, so h1 always has to decide about its own files.

@@ -176,9 +176,7 @@ async fn check_data(plan: &Plan, target: &Target, output: &Output) -> Result<boo
         checks::room(&[(&run.state, arriving), (&node_dir, copies * saved_size.unwrap_or(first_size))])?;
     }
     if let Target::Cluster { home, client } = target {
-        if saved_size.is_none() {
-            check_not_awaiting(client, &run.name, &home.node).await?;
-        }
+        check_not_awaiting(client, &run.name, &home.node).await?;
         checks::cluster(&client.nodes().await?, &home.node, first_size, run.sync && !run.allow_single_copy)?
             .inspect(|warning| output.warn(warning));
     }

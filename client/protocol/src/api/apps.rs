@@ -92,7 +92,7 @@ pub struct App {
     /// The takeover by the owner's agent. `None` if that agent has not stood by for another node.
     #[serde(default)]
     pub takeover: Option<Takeover>,
-    /// The node whose files the name waits for, until it has a version.
+    /// The node whose files a name without a version waits for, while no agent runs there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_node: Option<NodeName>,
 }

@@ -260,8 +260,10 @@ impl Case<'_> {
         }
     }
 
+    /// While that node's agent owns the name, its failing saves are reported instead.
     fn awaited_node(&self) -> Option<&NodeName> {
-        self.judge.state.name_of(self.judge.state.awaited_node(self.segment?.id)?)
+        let state = self.judge.state;
+        state.name_of(state.awaited_node(self.segment?.id).filter(|_| self.owning_agent().is_none())?)
     }
 
     fn standbys(&self) -> Vec<Standby> {

@@ -67,9 +67,8 @@ fn covered_path(case: &Case<'_>) -> Option<Warning> {
     Some(Warning { kind: WarningKind::CoveredPath, message, fails_health: true })
 }
 
-/// While that node's agent owns the name, its failing saves are reported instead.
 fn awaited_files(case: &Case<'_>) -> Option<Warning> {
-    let node = case.awaited_node().filter(|_| case.owning_agent().is_none())?;
+    let node = case.awaited_node()?;
     let message = format!(
         "{name} waits for the files on {node}, which have not been saved yet; start the agent there, or end the wait \
          with `cairn rm {name}`",
