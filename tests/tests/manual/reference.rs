@@ -62,6 +62,8 @@ fn reference_lists_every_released_json_key() {
         let parts: Vec<&str> = line.split_whitespace().collect();
         let [command @ .., path, _type] = parts.as_slice() else { panic!("malformed line: {line}") };
         let mut words = documented(command);
+        // An unusual form of a command is listed without its program.
+        words.extend(documented(&[&["cairn"], command].concat()));
         words.insert(common);
         let is_listed = |key: &str| {
             // A dagger marks a median, which also stands for its minimum and maximum.

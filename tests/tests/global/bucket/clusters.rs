@@ -75,7 +75,7 @@ fn agent_loads_a_name_that_is_saved_while_its_claim_waits_for_the_store() {
     let cluster = cluster_on(&bucket, "history");
     write(&bucket, "a", "old");
     let state = bucket.folder("a").join("state");
-    let mut agent = Agent::start(cluster.command("n2", words("app", &state, &["--standby"], PROGRAM)));
+    let mut agent = Agent::start(cluster.command("n2", words("app", &state, &["--standby", "--force"], PROGRAM)));
     agent.until("started");
     bucket.until_uploaded("app", 1);
     until_reached(&cluster, "n2", 3);
