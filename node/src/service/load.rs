@@ -143,6 +143,14 @@ fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId
     (1..=ATTEMPTS_MAX).map(|attempt| claim_step(request, attempt)).find(took)
 }
 
+/// Returns the step at which an earlier try of this request was refused for good, if any. A retry may reach its claim in
+/// an earlier attempt, and must get the same reply (F).
+fn step_that_was_refused(state: &State, request: &LoadRequest) -> Option<RequestId> {
+    let is_final = |why: &Rejection| !matches!(why, Rejection::HeadMoved { .. } | Rejection::LogOpen);
+    let was_refused = |step: &RequestId| matches!(state.answer(*step), Some(Err(why)) if is_final(why));
+    (1..=ATTEMPTS_MAX).map(|attempt| claim_step(request, attempt)).find(was_refused)
+}
+
 async fn run(
     core: &Arc<Core>,
     who: Who,
@@ -304,7 +312,8 @@ impl Loading<'_> {
         if taken.is_some() && segment.owner != Some(core.me()) {
             return Err(lost_since(name));
         }
-        let step = taken.unwrap_or_else(|| claim_step(self.request, attempt));
+        let decided = taken.or_else(|| step_that_was_refused(state, self.request));
+        let step = decided.unwrap_or_else(|| claim_step(self.request, attempt));
         let deadline = deadline.max(core.env.clock.now() + self.request.wait);
         let propose = || {
             let command = claim_of(until(core, step, deadline), segment, *epoch, core.me(), self.request.lease);
