@@ -37,7 +37,7 @@ impl Anchor {
         };
         match (before.dev() == now.dev(), before.ino() == now.ino()) {
             (true, true) => Ok(()),
-            // A command may delete its directory and begin anew. One with a mark, though, was restored from a backup.
+            // A command may delete and recreate its directory. A new directory with a mark, though, is a backup.
             (true, false) if before.nlink() == 0 && !sibling(state, ".", MARK_SUFFIX).exists() => {
                 self.set(state);
                 Ok(())

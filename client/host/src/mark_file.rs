@@ -1,7 +1,7 @@
 //! Writes the marks of a running agent.
 //!
 //! Each save raises the counter at the start of the mark. That change is written in place, which costs one sync instead
-//! of two. It lies within one sector, so a power cut leaves the old or the new mark.
+//! of two. It is within one sector, so a power cut leaves the old or the new mark.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read};

@@ -10,7 +10,7 @@ use cairn_client_files::tree::Totals;
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 
-/// Maximum number of segments that are remembered. A further one starts the table anew.
+/// Maximum number of segments that are remembered. A further one clears the table.
 const SEGMENTS_MAX: usize = 4096;
 /// Smallest record of a file in an image, in bytes.
 const RECORD_BYTES_MIN: u64 = 64;

@@ -143,7 +143,7 @@ fn step_that_took_over(state: &State, request: &LoadRequest) -> Option<RequestId
     (1..=ATTEMPTS_MAX).map(|attempt| claim_step(request, attempt)).find(took)
 }
 
-/// Returns the step at which an earlier try of this request was refused for good, if any. A retry may reach its claim in
+/// Returns the step at which an earlier try of this request got a final refusal, if any. A retry may reach its claim in
 /// an earlier attempt, and must get the same reply (F).
 fn step_that_was_refused(state: &State, request: &LoadRequest) -> Option<RequestId> {
     let is_final = |why: &Rejection| !matches!(why, Rejection::HeadMoved { .. } | Rejection::LogOpen);

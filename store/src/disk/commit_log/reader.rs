@@ -35,7 +35,7 @@ pub enum LogDamage {
         /// Its size.
         bytes: usize,
     },
-    /// This record lies between the base and the last record, and is not intact.
+    /// This record is between the base and the last record, and is not intact.
     #[error("record {0} of the commit log is missing or damaged")]
     Gap(u64),
 }

@@ -74,7 +74,7 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     let bound = bound.ok().flatten();
     if args.must_exist && bound.as_deref() != Some(place) && !has_copies(dir) {
         small_runtime()?.block_on(check_exists(args, host, secrets))?;
-        // An earlier start has failed, perhaps at a mistyped URL that nobody answers. This one cannot begin a history.
+        // An earlier start has failed, perhaps at a mistyped URL without a server. This one cannot begin a history.
         if bound.is_some() {
             let _stopped = identity(dir)?.map(|_| open_folder(dir, &config)).transpose()?;
             durable::write(&dir.join(URL_FILE), place)?;
