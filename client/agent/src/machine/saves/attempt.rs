@@ -352,6 +352,10 @@ impl Saves {
             self.mark(context, Held::Running);
         }
         self.is_snapshot = attempt.is_snapshot(context);
+        if attempt.look.sound && !self.is_snapshot {
+            // The version supersedes the files of an earlier crash.
+            self.doubtful = None;
+        }
         self.cuts.set_saved(attempt.goal.is_live());
         if context.settings.live_snapshot {
             context.memory.set_snapshot(attempt.look.print.content);
