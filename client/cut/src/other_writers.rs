@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use cairn_client_agent::machine::OtherWriter;
@@ -21,6 +21,12 @@ use super::survey::Survey;
 
 /// Age up to which a change of a file suggests an active writer.
 const RECENT: Duration = Duration::from_secs(1);
+/// Shortest pause in which a change must show another writer.
+const WATCH_MIN: Duration = Duration::from_millis(250);
+/// Number of changes that a file would have during that pause, at its usual rate.
+const WATCHED_CHANGES: u32 = 3;
+/// Interval at which watched files are examined.
+const WATCH_POLL: Duration = Duration::from_millis(10);
 
 type Files<'a> = BTreeMap<&'a [u8], (FileStamp, WritingProcess)>;
 
@@ -61,13 +67,28 @@ pub fn find_writer(
     Some(OtherWriter { description, is_idle: changed.is_none() && hashes == first.hash_open(source), may_be_program })
 }
 
-/// The files that have just changed, and that a process outside the running command may have written.
+/// The files that keep changing, and that a process outside the running command may be writing.
 #[derive(Debug)]
-pub struct Suspects(Vec<(PathBuf, Option<Process>)>);
+pub struct Suspects(Vec<Suspect>);
+
+#[derive(Debug)]
+struct Suspect {
+    path: PathBuf,
+    /// The other process that has the file open for writing, if one is visible.
+    holder: Option<Process>,
+    /// The length of a pause in which such a process would change the file.
+    watch_for: Duration,
+}
+
+impl Suspect {
+    fn stamp(&self) -> Option<FileStamp> {
+        lstat(&self.path).ok().map(|stat| FileStamp::of(&stat))
+    }
+}
 
 impl Suspects {
-    /// Examines a state whose command has these `processes`. Returns `None` if no file is suspect. With `launched`, as for
-    /// [`find_writer`], only an older process counts, because the others may end with the command.
+    /// Examines a state whose command has these `processes`, for up to a second. Returns `None` if no file is suspect. With
+    /// `launched`, as for [`find_writer`], only an older process counts, because the others may end with the command.
     pub fn find(source: &Source, processes: &[Pid], launched: Option<Duration>) -> Option<Self> {
         let (survey, now) = (Survey::of(source, &Handles::of(processes)), stamp::now());
         let mut files = files_of(&survey, &own_logs());
@@ -83,23 +104,50 @@ impl Suspects {
         for other in Process::ids().filter(|(id, _)| !is_own(*id)).map(|(id, _)| Process::of(id)).filter(is_older) {
             holders.extend(Handles::written_by(&other).map(|inode| (inode, other.clone())));
         }
-        let suspects = files.into_iter().filter_map(|(path, (stamp, writer))| {
+        let mut changed_once = Vec::new();
+        for (path, (stamp, writer)) in files {
             let holder = holders.get(&stamp.inode).cloned();
             let is_unexplained = launched.is_none() && !matches!(writer, WritingProcess::Program { .. });
-            (holder.is_some() || is_unexplained).then(|| (source.path_of(path), holder))
-        });
-        Some(Self(suspects.collect())).filter(|suspects| !suspects.0.is_empty())
+            if holder.is_some() || is_unexplained {
+                changed_once.push((Suspect { path: source.path_of(path), holder, watch_for: RECENT }, stamp));
+            }
+        }
+        let suspects = changing_again(changed_once);
+        (!suspects.is_empty()).then_some(Self(suspects))
     }
 
-    /// Returns a clause about a file that changes during `wait`, for which the command is paused.
-    pub fn watch(&self, wait: impl FnOnce()) -> Option<String> {
-        let stamp_of = |path: &PathBuf| lstat(path).ok().map(|stat| FileStamp::of(&stat));
-        let before: Vec<_> = self.0.iter().map(|(path, _)| stamp_of(path)).collect();
-        wait();
-        let ((path, holder), _) = self.0.iter().zip(before).find(|((path, _), before)| stamp_of(path) != *before)?;
-        let process = holder.as_ref().map_or_else(|| "another process".into(), Process::to_string);
-        Some(format!("{process} keeps writing {}", path.display()))
+    /// Returns a clause about a file that changes while the command is paused. Blocks for at most `limit`.
+    pub fn watch(&self, limit: Duration) -> Option<String> {
+        let end = Instant::now() + self.0.iter().map(|suspect| suspect.watch_for).max()?.min(limit);
+        let before: Vec<_> = self.0.iter().map(Suspect::stamp).collect();
+        while Instant::now() < end {
+            thread::sleep(WATCH_POLL.min(limit));
+            let changed = self.0.iter().zip(&before).find(|(suspect, before)| suspect.stamp() != **before);
+            if let Some((Suspect { path, holder, .. }, _)) = changed {
+                let process = holder.as_ref().map_or_else(|| "another process".into(), Process::to_string);
+                return Some(format!("{process} keeps writing {}", path.display()));
+            }
+        }
+        None
     }
+}
+
+/// Returns the files that change within [`RECENT`]. A file that has changed only once is not worth a pause.
+fn changing_again(mut files: Vec<(Suspect, FileStamp)>) -> Vec<Suspect> {
+    let end = Instant::now() + RECENT;
+    let mut changing = Vec::new();
+    while !files.is_empty() && Instant::now() < end {
+        thread::sleep(WATCH_POLL);
+        for (mut suspect, before) in files.extract_if(.., |(suspect, before)| suspect.stamp() != Some(*before)) {
+            // The command's own writes may hide the slower rate of a holder.
+            if suspect.holder.is_none() {
+                let interval = stamp::now().saturating_sub(before.changed);
+                suspect.watch_for = (interval * WATCHED_CHANGES).clamp(WATCH_MIN, RECENT);
+            }
+            changing.push(suspect);
+        }
+    }
+    changing
 }
 
 /// Returns the files of a survey, except for `logs`.

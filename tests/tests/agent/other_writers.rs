@@ -15,12 +15,16 @@ static CLUSTER: Shared = Shared::new(2, 0);
 
 /// Starts an owner on n1, whose command dies of SIGTERM, and a standby on n2.
 fn start(cluster: &Cluster, name: &str, capture: &str) -> [Agent; 2] {
+    start_script(cluster, name, capture, "exec sleep 1000")
+}
+
+fn start_script(cluster: &Cluster, name: &str, capture: &str, script: &str) -> [Agent; 2] {
     let state = |node: &str| cluster.scratch().join(format!("{name}-on-{node}/"));
     let flags = ["--standby", "--replicas", "1", "--lease", "5m", "--capture", capture];
     fs::create_dir(state("n1")).unwrap();
     fs::write(state("n1").join("data"), "1").unwrap();
     [("n1", "started"), ("n2", "standing_by")].map(|(node, event)| {
-        let mut agent = Agent::start(cluster.command(node, words(name, &state(node), &flags, "exec sleep 1000")));
+        let mut agent = Agent::start(cluster.command(node, words(name, &state(node), &flags, script)));
         agent.until(event);
         agent
     })
@@ -64,20 +68,29 @@ fn idle_bystander_fails_neither_a_move_nor_a_stop() {
 }
 
 #[test]
-fn busy_bystander_fails_a_move_while_the_command_keeps_running() {
+fn bystander_that_keeps_writing_fails_a_move_while_the_command_keeps_running() {
     let cluster = CLUSTER.get();
-    let [owner, _standby] = start(&cluster, "busy", "auto");
-    let mut file = open(&cluster, "busy");
-    let moved = thread::scope(|scope| {
-        let moving = scope.spawn(|| cairn(&cluster, "n1", "move busy --to n2"));
-        while !moving.is_finished() {
-            file.write_all(b"x").unwrap();
-            thread::sleep(Duration::from_millis(5));
-        }
-        moving.join().unwrap()
-    });
-    assert_refused(moved, 4, "keeps writing");
-    assert_eq!((owner.count("stopping"), owner.count("started")), (0, 1), "{:?}", owner.all());
+    for (name, interval_ms, stays_open) in [("busy", 5, true), ("slow", 400, true), ("closing", 400, false)] {
+        // The agent must see that the command writes its files itself, and not through a daemon.
+        let script = r#"exec 3> "$CAIRN_STATE/log"; echo opened it; exec sleep 1000"#;
+        let [mut owner, _standby] = start_script(&cluster, name, "pause", script);
+        owner.until_output("opened ");
+        owner.signal(Signal::USR1);
+        owner.until("saved");
+        let _file = stays_open.then(|| open(&cluster, name));
+        let write = || open(&cluster, name).write_all(b"x").unwrap();
+        write();
+        let moved = thread::scope(|scope| {
+            let moving = scope.spawn(|| cairn(&cluster, "n1", &format!("move {name} --to n2")));
+            while !moving.is_finished() {
+                write();
+                thread::sleep(Duration::from_millis(interval_ms));
+            }
+            moving.join().unwrap()
+        });
+        assert_refused(moved, 4, "keeps writing");
+        assert_eq!((owner.count("stopping"), owner.count("started")), (0, 1), "{:?}", owner.all());
+    }
 }
 
 #[test]

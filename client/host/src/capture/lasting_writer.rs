@@ -1,19 +1,14 @@
 //! Finds another writer of the state while the command still runs, so that a move is refused without a restart.
 //!
-//! File times do not show who has written. The command is therefore paused briefly, but only if a file has just changed
-//! that another process may have written.
+//! File times do not show who has written. The command is therefore paused briefly, but only if a file keeps changing
+//! that another process may be writing.
 
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
 use cairn_client_agent::machine::Capture;
 use cairn_client_cut::Suspects;
 
 use super::{StateReader, blocking, lock};
-
-/// Time for which the command is paused, unless `--pause-max` is short.
-const PAUSE: Duration = Duration::from_millis(250);
 
 impl StateReader {
     /// Returns a clause about a process that changes the state during a pause of the command.
@@ -32,7 +27,7 @@ impl StateReader {
             let history = reader.history();
             let _cutter = Some(lock(&history.cutter)).filter(|_| !is_cancelled())?;
             let limit = reader.setup.pause_max;
-            let watch = |_: &[_]| suspects.watch(|| thread::sleep(PAUSE.min(limit / 2)));
+            let watch = |_: &[_]| suspects.watch(limit / 2);
             reader.setup.paused.count(limit, || pauser.pause(limit, watch)).0.ok()?
         });
         found.await.ok()?
