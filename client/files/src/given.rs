@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, SystemTime};
 
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::segment::Kind;
@@ -14,6 +16,8 @@ use crate::tree::{Fingerprint, Selection, walk_selected};
 use crate::writers::{self, Writers};
 use crate::{sqlite, torn};
 
+/// Time without a change after which no process is taken to write the files. A writer may close them between two writes.
+const QUIET: Duration = Duration::from_secs(1);
 const STOP_WRITER: &str = "stop the process that writes there, or give a copy; nothing was changed";
 
 /// A file or a directory that has data, and no writer.
@@ -24,6 +28,8 @@ pub struct Given {
     /// Whether it is a file or a directory.
     pub kind: Kind,
     stamp: Stamp,
+    /// The last change of a file, in seconds since 1970.
+    changed_at: i64,
 }
 
 /// A value that changes with the content.
@@ -43,12 +49,13 @@ impl Given {
         let path = fs::canonicalize(path).map_err(unreadable)?;
         torn::check(&path)?;
         let there = fs::metadata(&path).map_err(unreadable)?;
-        let (kind, stamp, has_data) = if there.is_dir() {
+        let (kind, stamp, Contents { has_data, changed_at }) = if there.is_dir() {
             (Kind::Tree, Stamp::Tree(Fingerprint::of(&path).map_err(unreadable)?), inspect_tree(&path)?)
         } else if there.is_file() {
             inspect_file(&path, &File::open(&path).map_err(unreadable)?)?;
             let changed = (there.ctime(), there.ctime_nsec());
-            (Kind::File, Stamp::File { inode: there.ino(), size: there.len(), changed }, there.len() > 0)
+            let contents = Contents { has_data: there.len() > 0, changed_at: there.ctime() };
+            (Kind::File, Stamp::File { inode: there.ino(), size: there.len(), changed }, contents)
         } else {
             let message = format!("{} is neither a file nor a directory", path.display());
             return Err(Fault::invalid(message, "check the path"));
@@ -57,11 +64,16 @@ impl Given {
             let message = format!("{} is empty, and would replace the state with nothing", path.display());
             return Err(Fault::invalid(message, "check the path, and that its disk is mounted"));
         }
-        Ok(Self { path, kind, stamp })
+        Ok(Self { path, kind, stamp, changed_at })
     }
 
-    /// Checks that nothing has changed since the inspection. Blocks.
+    /// Checks that nothing has changed since the inspection. Blocks, and first waits if the files were new then.
     pub fn check_unchanged(&self) -> Result<(), Fault> {
+        // The time of the change was rounded down.
+        let quiet_at = Duration::from_secs(u64::try_from(self.changed_at).unwrap_or(0) + 1) + QUIET;
+        if SystemTime::UNIX_EPOCH.elapsed().is_ok_and(|now| now < quiet_at) {
+            thread::sleep(QUIET);
+        }
         match Self::inspect(&self.path)? == *self {
             true => Ok(()),
             false => {
@@ -71,12 +83,20 @@ impl Given {
     }
 }
 
-/// Returns whether a file in the directory has data.
-fn inspect_tree(root: &Path) -> Result<bool, Fault> {
-    let (mut has_data, mut written) = (false, None);
+#[derive(Default)]
+struct Contents {
+    /// Whether a file has data.
+    has_data: bool,
+    changed_at: i64,
+}
+
+fn inspect_tree(root: &Path) -> Result<Contents, Fault> {
+    let mut contents = Contents::default();
+    let mut written = None;
     let walked = walk_selected(root, &Selection::default(), &mut |found| {
         if found.kind() == FileType::RegularFile {
-            has_data |= found.stat.st_size > 0;
+            contents.has_data |= found.stat.st_size > 0;
+            contents.changed_at = contents.changed_at.max(found.stat.st_ctime);
             // Packing reports a file that cannot be opened.
             if found.open().is_ok_and(|file| writers::of(file) == Writers::Present) {
                 written = Some(root.join(found.relative()));
@@ -86,7 +106,7 @@ fn inspect_tree(root: &Path) -> Result<bool, Fault> {
         ControlFlow::Continue(())
     });
     walked.map_err(|unread| unread.into_fault(root))?;
-    written.map_or(Ok(has_data), |path| Err(being_written(&path)))
+    written.map_or(Ok(contents), |path| Err(being_written(&path)))
 }
 
 fn inspect_file(path: &Path, file: &File) -> Result<(), Fault> {

@@ -1,7 +1,10 @@
 //! `cairn rollback --files` makes given files the state.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use cairn_tests::lines::cairn;
 use cairn_tests::{Cluster, Run};
@@ -76,6 +79,16 @@ fn path_that_is_missing_empty_of_the_other_kind_or_being_written_changes_nothing
         let error = give(&cluster, "n1", &path).expect(code).error();
         assert!(error["message"].as_str().unwrap().contains(cause) && error["hint"].is_string(), "{error}");
     }
+    let appended = directory(&cluster, "appended", "0");
+    let refused = thread::scope(|scope| {
+        let giving = scope.spawn(|| give(&cluster, "n1", &appended));
+        while !giving.is_finished() {
+            File::options().append(true).open(appended.join("data")).unwrap().write_all(b"1").unwrap();
+            thread::sleep(Duration::from_millis(400));
+        }
+        giving.join().unwrap()
+    });
+    assert!(refused.expect(2).error()["hint"].to_string().contains("stop the process"));
     assert_eq!((cluster.show("n1", "app")["head"].as_u64(), agent.count("started")), (Some(1), 1));
     cairn(&cluster, "n1", "show app.given-files").expect(3);
 }
