@@ -272,6 +272,6 @@ fn check_mountable(state: &StatePath) -> Result<(), Report> {
 fn check_name(state: &StatePath, name: &Name) -> Result<(), Report> {
     let Some(other) = state.other_name(name).filter(|_| !state.is_blank()) else { return Ok(()) };
     let message = format!("{} is the state of {other}, not of {name}", state.path().display());
-    let hint = "use a separate path for each name, or pass --force to use this state anyway";
+    let hint = "use a separate path for each name, or pass --force, which treats these files as never saved";
     Err(Error::new(Code::Conflict, message).hint(hint).into())
 }
