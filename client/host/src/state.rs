@@ -1,5 +1,6 @@
 //! The state path and the mark next to it.
 
+pub(crate) mod backdated;
 mod fingerprint;
 mod selected;
 

@@ -13,6 +13,8 @@ use cairn_tests::{Cluster, Run};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use super::safety_pins::pins;
+
 const FLAGS: [&str; 6] = ["--lease", "10s", "--replicas", "1", "--every", "never"];
 /// A script that prints its data, and runs until SIGTERM.
 const IDLE: &str = r#"echo "as $$"; echo "begins with $(cat "$CAIRN_STATE/data" 2> /dev/null || echo nothing)"
@@ -107,6 +109,27 @@ fn disk_that_is_restored_from_a_backup_gets_the_newest_version() {
     copy(&backup, &machine.disk);
     let _agent = machine.run(&cluster, "n1", &[], "today");
     assert_eq!(machine.moved_aside(), "yesterday");
+}
+
+#[test]
+fn backup_that_is_copied_over_the_files_of_a_crash_gives_the_newest_version_a_safety_pin() {
+    let cluster = Cluster::start(2, 0);
+    let (machine, backup) = (Machine::with_data(&cluster, "h1", "yesterday"), cluster.scratch().join("backup"));
+    copy(&machine.state, &backup);
+    let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
+    machine.save(&mut agent, "today");
+    machine.write("unsaved");
+    crash(agent);
+    let mut agent = machine.run(&cluster, "n1", &[], "unsaved");
+    machine.save(&mut agent, "newest");
+    crash(agent);
+    assert_eq!(pins(&cluster), []);
+
+    let newest = cluster.show("n1", "app")["head"].as_u64().unwrap();
+    copy(&backup.join("data"), &machine.state.join("data"));
+    let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
+    machine.save(&mut agent, "continued");
+    assert_eq!(pins(&cluster), [(newest, "unknown_descent".into())]);
 }
 
 #[test]

@@ -65,11 +65,14 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
     let digest = if needs_digest { agent.digest(print).await } else { None };
     let is_identified = |copy: &Mark| digest.is_some() && (digest == copy.digest || digest == newest.unzip().0);
     let is_as_loaded = copy.is_some_and(|copy| !is_identified(copy)) && host.is_as_loaded().await;
+    // Any other mark has a fingerprint, which shows each change.
+    let is_unsaved = mark.as_ref().is_some_and(|mark| mark.held != Held::Copy && mark.left.is_none());
     Some(Files {
         print,
         digest,
         directory: host.directory_id(),
         is_bare: host.is_bare(),
+        has_backdated_file: is_unsaved && host.has_backdated_file().await,
         is_volatile: host.is_volatile(),
         is_as_loaded,
     })

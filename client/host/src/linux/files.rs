@@ -18,6 +18,7 @@ use rustix::fs::{Dir, DirEntry};
 use super::LinuxHost;
 use crate::capture::side_file;
 use crate::nested::check_replaceable;
+use crate::state::backdated;
 use crate::workload::Workload;
 
 impl<W: Workload> StateFiles for LinuxHost<'_, W> {
@@ -51,6 +52,12 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
 
     fn has_log(&self) -> bool {
         self.state.has_log()
+    }
+
+    async fn has_backdated_file(&self) -> bool {
+        let Some(marked_at) = self.marked_at.get() else { return false };
+        let state = self.state.clone();
+        tokio::task::spawn_blocking(move || backdated::exists(&state, marked_at)).await.unwrap_or(true)
     }
 
     async fn print(&self) -> Option<Print> {
