@@ -426,9 +426,13 @@ fn first_state_whose_promotion_failed_is_not_overwritten() {
     one.refuse("promote", GENERIC, "cannot take app/refused over");
     two.write("theirs");
     two.act("start", SUCCESS);
-    two.act("promote", SUCCESS);
-    one.until_state("theirs");
-    assert_eq!(one.read("state.replaced"), "mine");
+    two.refuse("promote", GENERIC, "waits for the files on node n1");
+    one.act("stop", SUCCESS);
+    let one = one.with("replicas", "1");
+    one.act("start", SUCCESS);
+    one.act("promote", SUCCESS);
+    two.until_state("mine");
+    assert_eq!(two.read("state.replaced"), "theirs");
 }
 
 #[test]
