@@ -17,6 +17,9 @@ pub const SAFETY_PINS_MAX: usize = 6;
 pub const SAFETY_PIN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Number of edits whose pins are [held](SafetyPin::held_for).
 pub const HELD_EDITS_MAX: usize = 2;
+/// The key of the label that stands for a pin in a backup, because older releases could not read the pin's own record.
+/// Its value is `CAUSE:SINCE`.
+pub(crate) const BACKUP_LABEL: &str = "safety-pin";
 
 /// The reason for a safety pin. Of two reasons for one version, the later variant counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,6 +53,11 @@ impl Cause {
         }
     }
 
+    /// Returns the cause that has this word.
+    pub fn of_word(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|cause| cause.as_str() == word)
+    }
+
     /// Returns whether an operator has decided against the pinned version.
     pub fn is_ordered(self) -> bool {
         matches!(self, Self::RolledBack | Self::GivenFiles)
@@ -74,6 +82,18 @@ impl SafetyPin {
     /// Returns whether the pin is due to end.
     pub fn has_expired(&self, now: LogTime) -> bool {
         self.held_for.is_none() && self.until <= now
+    }
+
+    /// Returns the value of its [`BACKUP_LABEL`].
+    pub(crate) fn to_label(self) -> String {
+        format!("{}:{}", self.cause.as_str(), self.since.0)
+    }
+
+    /// Parses that value. A new cluster has its own log time and node ids, so the pin begins again at `now`.
+    pub(crate) fn from_label(value: &str, now: LogTime) -> Option<Self> {
+        let (cause, since) = value.split_once(':')?;
+        let since = WallTime(since.parse().ok()?);
+        Some(Self { cause: Cause::of_word(cause)?, since, until: now.after(SAFETY_PIN_TTL), held_for: None })
     }
 }
 

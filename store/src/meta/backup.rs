@@ -137,13 +137,12 @@ impl Backup {
     /// read it.
     #[must_use]
     pub fn at_lowest_level(&self) -> Self {
-        if self.fits_first_level() {
-            return self.at_first_level();
-        }
-        Self { taken: self.taken, state: self.lowered_to(Level::SECOND) }
+        let second = Self { taken: self.taken, state: self.lowered_to(Level::SECOND) };
+        if second.fits_first_level() { self.at_first_level() } else { second }
     }
 
-    /// Returns the state with at most this level, and without the records since level 4, which no restore uses.
+    /// Returns the state with at most this level, and without the records since level 4. Of those, a restore uses only
+    /// the safety pins, which become labels.
     fn lowered_to(&self, level: Level) -> State {
         let (uploads, measured, applications, inherited_mib, logs, cursors, outages) = Default::default();
         State {
@@ -155,14 +154,13 @@ impl Backup {
             logs,
             cursors,
             outages,
-            safety_pins: Default::default(),
             first_files: Default::default(),
-            ..self.state.clone()
+            ..self.state.with_safety_pins_as_labels()
         }
     }
 
     /// Returns whether [`Backup::at_first_level`] keeps everything that a restore uses.
-    pub fn fits_first_level(&self) -> bool {
+    fn fits_first_level(&self) -> bool {
         let Access { is_closed, grants, .. } = &self.state.access;
         !is_closed && grants.is_empty() && self.state.attributes.is_empty() && self.kept_batches().next().is_none()
     }
@@ -209,7 +207,7 @@ impl Backup {
     /// Returns the rules and the labels of versions to restore, in batches. Maintenance is left out: the restored
     /// segments have no owner, so no node could claim them.
     pub fn kept_batches(&self) -> impl Iterator<Item = Vec<(SegmentId, Kept)>> + Send + use<> {
-        let State { steering, labels, .. } = self.state.clone();
+        let State { steering, labels, .. } = self.state.with_safety_pins_as_labels();
         let rules =
             steering.into_iter().map(|(id, steering)| (id, Rules { maintenance: false, ..steering.rules.clone() }));
         let rules = rules.filter(|(_, rules)| *rules != Rules::default()).map(|(id, rules)| (id, Kept::Rules(rules)));

@@ -11,6 +11,7 @@ use crate::level::Level;
 use crate::meta::backup::Backup;
 use crate::meta::state::{State, VERSIONS_MAX};
 use crate::name::Name;
+use crate::safety::BACKUP_LABEL;
 use crate::segment::{CopyState, Epoch, Registration, Segment, Version};
 use crate::time::{LogTime, WallTime};
 
@@ -104,9 +105,11 @@ impl Salvage {
             let backup_head = state.segments.get(&segment.id).map_or(Version::NONE, |known| known.head);
             if segment.head > merged.head {
                 let kept = |version: &Version| version.0.saturating_add(segment.keep.into()) > segment.head.0;
-                merged
-                    .versions
-                    .retain(|version, record| archived.contains_key(version) || record.pinned || kept(version));
+                let has_safety_pin =
+                    |version| state.labels_of(segment.id, version).is_some_and(|it| it.contains_key(BACKUP_LABEL));
+                merged.versions.retain(|version, record| {
+                    archived.contains_key(version) || record.pinned || has_safety_pin(*version) || kept(version)
+                });
                 (merged.head, merged.modified) = (segment.head, segment.modified);
                 (merged.keep, merged.labels) = (segment.keep, segment.labels.clone());
             }
@@ -353,6 +356,17 @@ mod tests {
         assert_eq!(segment.versions.keys().map(|version| version.0).collect::<Vec<_>>(), [1, 2, 3, 4]);
         let objects = &merged.archive(segment.id).unwrap().objects;
         assert_eq!(objects.keys().map(|version| version.0).collect::<Vec<_>>(), [1, 4]);
+    }
+
+    #[test]
+    fn merge_keeps_a_version_on_nodes_that_has_a_safety_pin() {
+        let of = |all: Vec<Manifest>| salvage(CLUSTER, TIER, WallTime(5), all);
+        let id = SegmentId(Uuid::from_u128(1));
+        let mut stored = of((1..=3).map(|version| manifest(1, "a", version)).collect()).backup;
+        stored.state.archives.remove(&id);
+        stored.state.labels.insert((id, Version(2)), Arc::new([(BACKUP_LABEL.into(), "shrunk:1".into())].into()));
+        let merged = of(vec![Manifest { keep: 1, ..manifest(1, "a", 4) }]).over(stored).state;
+        assert_eq!(merged.segments[&id].versions.keys().map(|version| version.0).collect::<Vec<_>>(), [2, 4]);
     }
 
     #[test]

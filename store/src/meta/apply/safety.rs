@@ -1,14 +1,16 @@
 //! Commands and queries for safety pins (R27).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::id::{NodeId, SegmentId};
 use crate::level::Level;
 use crate::meta::SafetyCommand;
 use crate::meta::command::{Outcome, Rejection, Reply};
 use crate::meta::state::State;
-use crate::safety::{Cause, HELD_EDITS_MAX, SAFETY_PIN_TTL, SafetyPin, displaced};
-use crate::segment::{Segment, Version};
+use crate::safety::{BACKUP_LABEL, Cause, HELD_EDITS_MAX, SAFETY_PIN_TTL, SAFETY_PINS_MAX, SafetyPin, displaced};
+use crate::segment::{LABELS_MAX, Segment, Version};
+use crate::steering::Labels;
 use crate::time::WallTime;
 
 impl State {
@@ -55,6 +57,42 @@ impl State {
         pins.filter(|(id, version, pin)| pin.held_for.is_none() && takes_room(*id, *version))
             .min_by_key(|(.., pin)| (pin.cause != Cause::Shrunk, pin.until))
             .map(|(segment, version, pin)| SafetyCommand::End { segment, version, cause: pin.cause })
+    }
+
+    /// Returns the state for a backup, in which a label stands for each pin that is in effect. A version without room
+    /// for that label gets an ordinary pin.
+    pub(in crate::meta) fn with_safety_pins_as_labels(&self) -> Self {
+        let mut state = Self { safety_pins: Default::default(), ..self.clone() };
+        for (&(id, version), pin) in &self.safety_pins {
+            if self.segments.get(&id).is_none_or(|segment| version >= segment.head) {
+                continue;
+            }
+            let mut labels = self.labels_of(id, version).cloned().unwrap_or_default();
+            labels.insert(BACKUP_LABEL.into(), pin.to_label());
+            if labels.len() <= LABELS_MAX {
+                state.labels.insert((id, version), Arc::new(labels));
+            } else {
+                // This fails only at the limit of ordinary pins.
+                let _ = state.pin(id, version);
+            }
+        }
+        state
+    }
+
+    /// Restores the pin that the labels of a backup describe (R12). Returns the other labels.
+    pub(super) fn restore_safety_pin(&mut self, id: SegmentId, version: Version, labels: &Labels) -> Labels {
+        let mut rest = labels.clone();
+        let pin = rest.remove(BACKUP_LABEL).and_then(|value| SafetyPin::from_label(&value, self.time));
+        let Some(pin) = pin.filter(|_| self.level >= Level::SAFETY_PINS) else { return labels.clone() };
+        // The labels come from a file, so they cannot be trusted to satisfy the invariants.
+        let fits = self.segments.get(&id).is_some_and(|segment| {
+            let is_earlier = version < segment.head && segment.versions.contains_key(&version);
+            is_earlier && self.safety_pins_of(segment).count() < SAFETY_PINS_MAX
+        });
+        if fits {
+            self.safety_pins.insert((id, version), pin);
+        }
+        rest
     }
 
     fn kept_only_for_safety(&self, segment: &Segment) -> Vec<(Version, SafetyPin)> {

@@ -204,7 +204,10 @@ impl State {
             match part {
                 Kept::Rules(_) if !self.segments.contains_key(id) => {}
                 Kept::Rules(rules) => self.change_steering(*id, |steering| steering.rules = rules.clone()),
-                Kept::Labels(version, labels) => self.label(*id, *version, labels),
+                Kept::Labels(version, labels) => {
+                    let labels = self.restore_safety_pin(*id, *version, labels);
+                    self.label(*id, *version, &labels);
+                }
             }
         }
         Ok(Outcome::Done)

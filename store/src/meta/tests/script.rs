@@ -185,7 +185,7 @@ impl Script {
         let backup = Backup { taken: WallTime(7), state: self.state.clone() };
         let bytes: Vec<u8> = backup.records().flat_map(Result::unwrap).collect();
         self.backup = Some(Backup::read(&mut &bytes[..]).unwrap());
-        assert_eq!(self.backup, Some(backup));
+        assert_eq!(self.backup, Some(backup.at_lowest_level()));
         self.earlier_logs.push(std::mem::take(&mut self.log));
         self.state = State::default();
         self.history = History::default();
