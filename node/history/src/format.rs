@@ -2,11 +2,12 @@
 //!
 //! - [`secrets`]: the key file; [`envelope`]: compresses and encrypts each object;
 //! - [`head`]: the mutable object; [`step`]: the key of a base or a patch; [`preface`]: the start of its content;
-//! - [`flaw`]: the reasons to reject an object.
+//! - [`note`]: the key that describes a safety pin; [`flaw`]: the reasons to reject an object.
 
 pub mod envelope;
 pub mod flaw;
 pub mod head;
+pub mod note;
 pub mod preface;
 pub mod secrets;
 pub mod step;

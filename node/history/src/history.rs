@@ -15,8 +15,9 @@ use crate::error::Error;
 use crate::format::envelope::{FRAME_BYTES, open_small, seal_small, size_max};
 use crate::format::flaw::Flaw;
 use crate::format::head::Head;
+use crate::format::note::{NOTES_MAX, SafetyNote};
 use crate::format::secrets::Secrets;
-use crate::format::step::Step;
+use crate::format::step::{Step, end_of};
 use crate::host::{Host, Tag};
 use crate::plan::{self, Listing, Routes};
 
@@ -145,25 +146,45 @@ impl History {
     /// Returns the path to the newest version. Lists only the objects after the confirmed one, which include those of
     /// all later writers.
     pub(crate) async fn newest_path(&self, head: &Head) -> Result<Vec<Step>, Error> {
-        let listing = self.list(&Step::prefix(head.writer, head.confirmed().next())).await?;
+        Ok(self.catch_up(head.clone()).await?.path)
+    }
+
+    /// Adds to a head the uploads and safety pins that came after it. It may be an earlier head that was put back.
+    ///
+    /// A writer pins only its newest version, so a pin that the head has missed is not before the confirmed version.
+    pub(crate) async fn catch_up(&self, mut head: Head) -> Result<Head, Error> {
+        let (listing, noted) = self.list_with_notes(&Step::prefix(head.writer, head.confirmed().next())).await?;
         self.check_successors(head.writer, &listing).await?;
-        Ok(plan::newest_path(head, &plan::live(head, &listing)))
+        let live = plan::live(&head, &listing);
+        let path = plan::newest_path(&head, &live);
+        let later = head.path.last().into_iter().chain(&live).map(|step| step.to);
+        head.pins.extend(later.filter(|version| noted.contains(version) && *version <= end_of(&path)));
+        Ok(Head { path, ..head })
     }
 
     /// Lists the steps whose names sort after `after`. Ignores objects that are no steps.
     pub(crate) async fn list(&self, after: &str) -> Result<Listing, Error> {
+        Ok(self.list_with_notes(after).await?.0)
+    }
+
+    /// Works like [`History::list`], and also returns the versions that have a [`SafetyNote`].
+    pub(crate) async fn list_with_notes(&self, after: &str) -> Result<(Listing, BTreeSet<Version>), Error> {
         let prefix = self.key("");
         let after = if after.is_empty() { String::new() } else { self.key(after) };
         let mut entries = self.host.list(&self.folder, &after);
         let mut listing = Listing::new();
+        let mut noted = BTreeSet::new();
         while let Some(entry) = entries.try_next().await? {
-            let step = entry.key.strip_prefix(&prefix).and_then(|name| Step::parse(name, entry.size));
-            listing.extend(step.map(|step| (step, entry.modified)));
+            let Some(name) = entry.key.strip_prefix(&prefix) else { continue };
+            listing.extend(Step::parse(name, entry.size).map(|step| (step, entry.modified)));
+            if noted.len() < NOTES_MAX {
+                noted.extend(SafetyNote::parse(name).map(|note| note.version));
+            }
             if listing.len() > OBJECTS_MAX {
                 return Err(Error::Store(format!("{prefix} has more than {OBJECTS_MAX} objects")));
             }
         }
-        Ok(listing)
+        Ok((listing, noted))
     }
 
     pub(crate) async fn read_sealed_head(&self) -> Result<Option<(Bytes, Tag)>, Error> {

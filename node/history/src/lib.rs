@@ -47,12 +47,12 @@ mod writer;
 
 pub use changes::{Parent, Snapshot};
 pub use error::Error;
+pub use format::note::SafetyNote;
 pub use history::{FOLDER, Found, History};
 pub use plan::Choice;
 pub use repair::{Repaired, repair_head};
 pub use restart::{Restart, Restarts};
 pub use restore::Restore;
-pub use safety::SafetyNote;
 pub use succession::{Admission, Tip};
 pub use verify::{Verified, verify};
 pub use writer::Writer;

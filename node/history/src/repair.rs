@@ -40,18 +40,20 @@ pub async fn repair_head(history: &History) -> Result<Option<Repaired>, Error> {
         Err(Error::Unreadable { flaw: Flaw::Missing | Flaw::Damaged(_) | Flaw::Stale { .. }, .. }) => {}
         read => return read.map(|_| None),
     }
-    let listing = history.list("").await?;
+    let (listing, mut pins) = history.list_with_notes("").await?;
     let mut ends = ends_of(&listing);
     let (&last_writer, &newest) = ends.last_key_value().ok_or_else(|| history.lost_head())?;
-    let live = listing.keys().filter(|step| Some(&step.to) <= ends.get(&step.writer)).copied().collect();
+    let live: Vec<Step> = listing.keys().filter(|step| Some(&step.to) <= ends.get(&step.writer)).copied().collect();
+    pins.retain(|version| live.iter().any(|step| step.to == *version));
     let (path, Manifest { cluster, segment, segment_epoch: epoch, version, .. }) = newest_path(history, live).await?;
     ends.values_mut().for_each(|end| *end = version.min(*end));
+    pins.retain(|pinned| *pinned <= version);
     let head = Head {
         writer: last_writer.saturating_add(WRITERS_SKIPPED),
         token: String::new(),
         ends,
         path,
-        pins: [].into(),
+        pins,
         kept: [].into(),
         terms: Terms { cluster, segment, epoch, retention: RETENTION, hold: Hold::Released, boot: None },
     };

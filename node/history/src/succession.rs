@@ -73,6 +73,11 @@ impl Tip {
         self.manifest.as_ref().map(|manifest| (manifest.segment, manifest.version))
     }
 
+    /// Returns the size of the newest version in bytes, unless its object is damaged.
+    pub fn size(&self) -> Option<u64> {
+        self.manifest.as_ref().map(|manifest| manifest.size)
+    }
+
     /// Returns an epoch of the newest generation that has written the history.
     pub fn epoch(&self) -> Epoch {
         self.head().map(|head| head.terms.epoch).unwrap_or_default()

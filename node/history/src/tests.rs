@@ -2,7 +2,7 @@
 //!
 //! - `memory`: that store; `machine`: a writer with its local state;
 //! - `layout`: one writer; `damage`: lost objects and secrets; `old_heads`: heads that are put back;
-//! - `rivals`: two writers and a faulty store.
+//! - `rivals`: two writers and a faulty store; `safety`: the limit on safety pins.
 
 mod damage;
 mod layout;
@@ -10,3 +10,4 @@ mod machine;
 mod memory;
 mod old_heads;
 mod rivals;
+mod safety;

@@ -23,12 +23,12 @@ use crate::download::{CONCURRENT_OBJECTS, Download};
 use crate::error::Error;
 use crate::format::flaw::Flaw;
 use crate::format::head::{Head, Hold, Terms};
+use crate::format::note::SafetyNote;
 use crate::format::preface::Preface;
 use crate::format::secrets::Secret;
 use crate::format::step::{Step, end_of};
 use crate::history::{Found, History};
 use crate::plan::{self, Shortcut};
-use crate::safety::SafetyNote;
 use crate::upload::upload;
 use chain::Chain;
 use tenure::Tenure;
@@ -50,16 +50,13 @@ pub struct Writer {
 impl Writer {
     /// Takes the head that [`History::head`] has returned. Fails with [`Error::Taken`] if it has changed since.
     pub async fn take(history: &History, mut found: Option<Found>, terms: Terms) -> Result<Self, Error> {
-        let mut path = match &found {
-            Some(found) => history.newest_path(&found.head).await?,
-            None => Vec::new(),
-        };
-        if let Some(Found { head, .. }) = found.as_mut().filter(|found| found.head.terms.hold == Hold::Removed) {
-            head.ends.clear();
-            head.pins.clear();
-            head.kept.clear();
-            path.clear();
+        if let Some(Found { head, .. }) = &mut found {
+            *head = history.catch_up(head.clone()).await?;
+            if head.terms.hold == Hold::Removed {
+                (head.ends, head.pins, head.kept, head.path) = Default::default();
+            }
         }
+        let path = found.as_ref().map(|found| found.head.path.clone()).unwrap_or_default();
         let chain = inherit(history, path.clone()).await?;
         let tenure = Tenure::begin(history, found, path, terms).await?;
         Ok(Self {

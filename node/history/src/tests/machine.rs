@@ -5,8 +5,10 @@ use std::sync::Arc;
 use cairn_store::archive::manifest::Manifest;
 use cairn_store::digest::Digest;
 use cairn_store::id::{ClusterId, CopyId, NodeId, RequestId, SegmentId};
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Kind, Version};
 use cairn_store::steering::Retention;
+use cairn_store::time::WallTime;
 use futures::executor::block_on;
 use uuid::Uuid;
 
@@ -14,7 +16,7 @@ use super::memory::Memory;
 use crate::format::head::Terms;
 use crate::format::secrets::Secret;
 use crate::format::step::Step;
-use crate::{Choice, Error, History, Parent, Restore, Snapshot, Writer};
+use crate::{Choice, Error, History, Parent, Restore, SafetyNote, Snapshot, Writer};
 
 pub(super) fn history(store: &Memory, secrets: &[u8]) -> History {
     let text: String = secrets.iter().map(|byte| Secret([*byte; 32]).line() + "\n").collect();
@@ -119,6 +121,24 @@ impl Machine {
             self.bytes[at] ^= 1;
             self.save();
         }
+    }
+
+    /// Gives the newest version a safety pin, and saves its first `size` bytes.
+    pub(super) fn shrink_to(&mut self, size: usize) {
+        let note = SafetyNote {
+            version: self.writer.newest(),
+            since: WallTime(0),
+            generation: 0,
+            size: self.bytes.len() as u64,
+            cause: Cause::Shrunk,
+        };
+        block_on(self.writer.update_safety_pins(Some(note), |_| true)).unwrap();
+        self.bytes.truncate(size);
+        self.save();
+    }
+
+    pub(super) fn safety_pins(&self) -> Vec<u64> {
+        block_on(self.history.safety_pins()).unwrap().iter().map(|note| note.version.0).collect()
     }
 
     /// Confirms, and returns the head's path.

@@ -130,7 +130,7 @@ impl Host for Memory {
         assert!(bytes.len() as u64 <= size_max && !self.shelf().objects.contains_key(key));
         self.replace(key, None, bytes.into()).await?;
         // Spans are rare, so many of their replies must be slow for a sweep to overtake one.
-        let is_span = Step::parse(key.rsplit('/').next().unwrap(), 0).unwrap().level > 0;
+        let is_span = Step::parse(key.rsplit('/').next().unwrap(), 0).is_some_and(|step| step.level > 0);
         self.pause(if is_span && self.fault(2) { 300 } else { 1 }).await;
         Ok(())
     }

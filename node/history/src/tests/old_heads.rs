@@ -88,6 +88,33 @@ fn any_earlier_head_of_the_same_writer_leads_to_the_newest_version() {
 }
 
 #[test]
+fn safety_pins_outlast_an_earlier_head_and_a_repair() {
+    for needs_repair in [false, true] {
+        let mut machine = Machine::new(1024, Retention::default());
+        let first = machine.bytes.clone();
+        block_on(machine.writer.confirm()).unwrap();
+        let earlier = copy_head(&machine);
+        if needs_repair {
+            machine.restart(&[1]);
+        }
+        machine.shrink_to(400);
+        machine.work(2);
+        let fourth = machine.bytes.clone();
+        machine.shrink_to(100);
+        machine.work(40);
+        put_back(&machine, earlier);
+
+        assert_eq!(block_on(repair_head(&machine.history)).unwrap().is_some(), needs_repair);
+        machine.restart(&[1]);
+        block_on(machine.writer.change_terms(|terms| terms.retention = Retention::default())).unwrap();
+        block_on(machine.writer.sweep()).unwrap();
+        assert_eq!(machine.safety_pins(), [1, 4]);
+        assert!(machine.load(Choice::Number(Version(1))).unwrap() == first);
+        assert!(machine.load(Choice::Number(Version(4))).unwrap() == fourth);
+    }
+}
+
+#[test]
 fn head_that_a_successor_has_just_replaced_is_not_stale() {
     let mut machine = Machine::new(1024, Retention::default());
     let former = take(&machine).unwrap();

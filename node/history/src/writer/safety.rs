@@ -7,7 +7,7 @@ use cairn_store::segment::Version;
 
 use super::Writer;
 use crate::error::Error;
-use crate::safety::SafetyNote;
+use crate::format::note::SafetyNote;
 
 impl Writer {
     /// Returns whether [`Writer::append`] would add this version.
@@ -38,9 +38,9 @@ impl Writer {
         };
         let lasting = stored.iter().filter(|note| pins.contains(&note.version) && lasts(note));
         let mut wanted: Vec<SafetyNote> = lasting.copied().chain(new).collect();
-        let causes: Vec<_> = wanted.iter().map(|note| (note.version, note.cause)).collect();
-        let surplus = displaced(&causes, |_| false, |_| 0);
-        wanted.retain(|note| Some(note.version) != surplus);
+        while let Some(surplus) = displaced_among(&wanted) {
+            wanted.retain(|note| note.version != surplus);
+        }
 
         for note in wanted.iter().filter(|note| !stored.contains(note)) {
             self.history.write_safety_note(*note).await?;
@@ -57,4 +57,11 @@ impl Writer {
         *known = Some(wanted);
         Ok(())
     }
+}
+
+/// Chooses a pin beyond the limit, by the rule of a cluster.
+fn displaced_among(notes: &[SafetyNote]) -> Option<Version> {
+    let causes: Vec<_> = notes.iter().map(|note| (note.version, note.cause)).collect();
+    let size_of = |version| notes.iter().find(|note| note.version == version).map_or(0, |note| note.size);
+    displaced(&causes, |_| false, size_of)
 }

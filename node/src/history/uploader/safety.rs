@@ -16,7 +16,8 @@ impl Uploader {
     /// the versions that it keeps, and has no agent.
     pub(crate) fn expect_rollback(&self, tip: &Tip) {
         let (since, generation) = (self.node.env.clock.wall(), tip.epoch().generation());
-        let note = SafetyNote { version: tip.version, since, generation, cause: Cause::RolledBack };
+        let size = tip.size().unwrap_or(0);
+        let note = SafetyNote { version: tip.version, since, generation, size, cause: Cause::RolledBack };
         self.status().rolled_back = tip.head().filter(|head| head.kept.is_empty()).map(|_| note);
     }
 
@@ -54,6 +55,7 @@ impl Uploader {
             version,
             since: pin.since,
             generation,
+            size: segment.versions.get(&version).map_or(0, |record| record.size),
             cause: pin.cause,
         });
         let new = self.status().rolled_back.filter(|note| note.version == writer.newest()).or(note);

@@ -30,7 +30,7 @@ fn pin_outlasts_retention_and_an_import_and_ends_after_seven_days() {
 
     let objects = bucket.folder("store/names/app");
     let notes = || Vec::from_iter(files::names(&objects).into_iter().filter(|name| name.starts_with("safety")));
-    fs::rename(objects.join(&notes()[0]), objects.join("safety-1-1000-0-shrunk")).unwrap();
+    fs::rename(objects.join(&notes()[0]), objects.join("safety-1-1000-0-12-shrunk")).unwrap();
     run("c", "2", "3");
     assert_eq!((pins(&bucket), notes()), (vec![], vec![]));
     assert_ne!(bucket.cairn("load app --from URL --out - --version 1").code, 0);
