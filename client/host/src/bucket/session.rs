@@ -129,6 +129,11 @@ impl<'a> Session<'a> {
         let offline = lineage::read(state).map(|lineage| lineage.segment).filter(|_| !options.standby);
         let taken = take(&client, config, TakeOptions { offline, ..*options }, notes).await.map_err(with_hint)?;
         let taken = taken.ok_or_else(|| Report::internal("the embedded node has no history"))?;
+        // A directory of an earlier release would have no safety pins until its node has run for a day.
+        if let Err(error) = client.finish_upgrade().await {
+            let text = format!("warning: safety pins need an upgrade of the node's directory, which failed: {error}");
+            notes.say(Topic::Waiting, None, None, &text);
+        }
         if taken.head == Version::NONE {
             let text = match taken.was_foreign {
                 true => {

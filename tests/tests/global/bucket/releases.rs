@@ -8,8 +8,11 @@ use cairn_tests::agent::Agent;
 use cairn_tests::bins;
 use cairn_tests::bucket::Bucket;
 use cairn_tests::released::V0_4_0;
+use cairn_tests::wait::until;
+use serde_json::Value;
 
 use super::machines::crash;
+use super::safety_pins::pins;
 use super::{load, run_command, stop, upload, write};
 
 /// Starts an agent of `cairn`, which runs the `cairnd` beside it, and checks the state with which its program begins.
@@ -50,27 +53,45 @@ fn one_machine_keeps_its_unsaved_files_through_an_upgrade_and_back() {
     let Some((_, old)) = V0_4_0.programs() else { return };
     let new = bins::cairn();
     let bucket = Bucket::in_directory();
+    let go_back = || fs::remove_dir_all(bucket.dir().join("a/.state.cairn-node")).unwrap();
     let mut text = String::new();
-    let mut work_and_crash = |cairn: &Path| {
+    let mut work = |cairn: &Path| {
         let mut agent = resume_with(cairn, &bucket, "a", "", &text);
         text += "saved,";
         upload(&bucket, "a", &mut agent, &text);
         text += "unsaved,";
         write(&bucket, "a", &text);
-        crash(agent);
+        agent
     };
-    [&old, &new, &old, &new].into_iter().for_each(|cairn| work_and_crash(cairn));
-    let agent = resume_with(&old, &bucket, "a", "", &text);
-    write(&bucket, "a", "stopped");
-    stop(agent).expect(0);
-
-    // 0.4.0 cannot open the directory of a node that a later release has created.
-    let node_dir = bucket.dir().join("a/.state.cairn-node");
-    fs::remove_dir_all(&node_dir).unwrap();
-    let mut agent = resume_with(&new, &bucket, "a", "", "stopped");
-    upload(&bucket, "a", &mut agent, "last");
-    stop(agent).expect(0);
-    fs::remove_dir_all(&node_dir).unwrap();
-    stop(resume_with(&old, &bucket, "a", "", "last")).expect(0);
+    crash(work(&old));
+    stop(work(&new)).expect(0);
+    go_back();
+    stop(work(&old)).expect(0);
+    let agent = work(&new);
+    // The files count as outdated if the bucket has a version that the agent has not recorded beside them yet.
+    let newest = bucket.versions("app").pop().unwrap()["version"].clone();
+    let lineage =
+        || serde_json::from_slice::<Value>(&fs::read(bucket.dir().join("a/.state.cairn-lineage")).ok()?).ok();
+    until("the version is recorded", || lineage().filter(|lineage| lineage["head"] == newest));
+    crash(agent);
+    go_back();
+    stop(work(&old)).expect(0);
+    assert_eq!(load(&bucket, ""), text);
     assert!(!bucket.folder("a").join("state.replaced").exists());
+}
+
+#[test]
+fn first_run_after_an_upgrade_sets_safety_pins_which_the_older_release_keeps() {
+    let Some((_, old)) = V0_4_0.programs() else { return };
+    let bucket = Bucket::in_directory();
+    let run = |cairn: &Path, machine, found: &str, next: &str| {
+        let agent = resume_with(cairn, &bucket, machine, "--retain-within 0s --retain-daily 0", found);
+        write(&bucket, machine, next);
+        stop(agent).expect(0);
+    };
+    run(&old, "a", "", "all the rows");
+    run(&bins::cairn(), "a", "all the rows", "1");
+    run(&old, "b", "1", "2");
+    assert_eq!(pins(&bucket), [(1, "shrunk".into())]);
+    assert_eq!(load(&bucket, "--version 1"), "all the rows");
 }

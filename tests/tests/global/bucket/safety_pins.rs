@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{load, resume, save, stop, write};
 
-fn pins(bucket: &Bucket) -> Vec<(u64, String)> {
+pub(super) fn pins(bucket: &Bucket) -> Vec<(u64, String)> {
     let history = bucket.cairn("history app --from URL").expect(0).json();
     let pin = |it: &Value| Some((it["version"].as_u64()?, it["safety_pin"]["cause"].as_str()?.to_owned()));
     history["versions"].as_array().unwrap().iter().filter_map(pin).collect()
