@@ -70,6 +70,32 @@ fn unsaved_files_continue_after_a_crash_and_without_the_directory_of_the_node() 
 }
 
 #[test]
+fn files_begin_a_new_history_with_a_warning_only_after_a_crash() {
+    for has_crashed in [false, true] {
+        let bucket = Bucket::in_directory();
+        write(&bucket, "a", "one");
+        // The signal kills this program, so only the record of the stop distinguishes its files from those of a crash.
+        let mut agent = Agent::start(bucket.command("run app --state a/state --to URL --every never -- sleep 600"));
+        agent.until("started");
+        bucket.until_uploaded("app", 1);
+        if has_crashed {
+            crash(agent);
+        } else {
+            stop(agent).expect(0);
+        }
+        for folder in ["a/.state.cairn-node", "store/names"] {
+            fs::remove_dir_all(bucket.folder(folder)).unwrap();
+        }
+        let mut agent = resume(&bucket, "a", "", "one");
+        agent.until("started");
+        let has_warned = agent.all().iter().any(|line| line.to_string().contains("left from another cluster"));
+        assert_eq!(has_warned, has_crashed);
+        stop(agent).expect(0);
+        assert_eq!(load(&bucket, ""), "one");
+    }
+}
+
+#[test]
 fn restored_snapshot_of_the_disk_does_not_replace_later_versions() {
     let bucket = Bucket::in_directory();
     let mut agent = resume(&bucket, "a", "", "");
