@@ -17,7 +17,7 @@ use std::{env, thread};
 use cairn_client_protocol::key::local::RUNTIME_VARIABLE;
 use cairn_tests::agent::{Agent, is_gone};
 use cairn_tests::chance::Chance;
-use cairn_tests::released::V0_3_0;
+use cairn_tests::released::{Release, V0_3_0, V0_4_0};
 use cairn_tests::wait::until;
 use cairn_tests::{bins, mounts};
 use rustix::process::Signal;
@@ -93,7 +93,7 @@ struct Tally {
     losses: [u64; 4],
     /// Losses after which the same machine continued.
     returns: u64,
-    /// Losses after which an agent of 0.3.0 took over from one of this build.
+    /// Losses after which an agent of an earlier release took over from one of this build.
     by_old: u64,
     /// Leases that expired without a fault, as on a busy host. The records are checked after these too.
     expiries: u64,
@@ -133,7 +133,7 @@ fn no_acknowledged_record_is_lost_with_a_machine() {
     });
 
     println!(
-        "| Program | Kills | Power cuts | Partitions | Blackouts | Returns | By 0.3.0 | Expiries | Acknowledged | Missing | Passed |"
+        "| Program | Kills | Power cuts | Partitions | Blackouts | Returns | By an old agent | Expiries | Acknowledged | Missing | Passed |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|---|");
     let results = results.into_inner().unwrap();
@@ -174,10 +174,16 @@ fn run_apart(test: &str, name: &str, losses: usize, flags: &str) -> (Tally, bool
     (tally.unwrap_or_default(), has_passed)
 }
 
+/// Returns the release of one machine's agent: the last one, or for one program the last without commit logs.
+fn old_release_for(program: &str) -> Release {
+    if program == "map" { V0_3_0 } else { V0_4_0 }
+}
+
 fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usize, flags: &str) {
     // Another user may be unable to reach the released program.
     let is_mixed = losses >= LOSSES.len() && program.user().is_none();
-    let mut room = Room::start(root, program, flags, is_mixed.then(|| V0_3_0.program("cairn")).flatten());
+    let mut room =
+        Room::start(root, program, flags, is_mixed.then(|| old_release_for(name).program("cairn")).flatten());
     let mut owner = Owner::find(&room, program);
     let mut tally = Tally::default();
     let mut chance = Chance::new(1);
@@ -190,6 +196,9 @@ fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usi
             owner = owner.successor(&room, program, &mut tally);
         }
         let lost = owner.start.machine;
+        if matches!(loss, Loss::Kill) && !returns {
+            room.favour_old_agent(lost);
+        }
         match loss {
             Loss::Kill => room.kill(lost),
             Loss::PowerCut => room.cut_power(lost),

@@ -137,6 +137,14 @@ impl<'a> Room<'a> {
         self.agents.iter().flatten().for_each(|agent| agent.signal(signal));
     }
 
+    /// Stops the standbys of this build, so that the agent of an older release takes over from `owner`.
+    pub(super) fn favour_old_agent(&self, owner: usize) {
+        if self.old_cairn.is_some() && self.old_cairn_on(owner).is_none() {
+            let rivals = (0..MACHINES).filter(|index| *index != owner && self.old_cairn_on(*index).is_none());
+            rivals.filter_map(|index| self.agents[index].as_ref()).for_each(|agent| agent.signal(Signal::STOP));
+        }
+    }
+
     /// Returns the program of a machine's agent, if that is of an older release.
     pub(super) fn old_cairn_on(&self, index: usize) -> Option<PathBuf> {
         self.old_cairn.clone().filter(|_| index == MACHINES - 1)

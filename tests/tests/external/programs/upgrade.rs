@@ -1,10 +1,10 @@
-//! A cluster of 0.3.0 is upgraded while SQLite runs on it with `--sync`. Its old agent later takes over a commit log.
+//! A cluster of an earlier release is upgraded while SQLite runs on it with `--sync`. Its old agent later takes over a commit log.
 
 use std::path::Path;
 
 use cairn_tests::agent::Agent;
 use cairn_tests::cluster::gone;
-use cairn_tests::released::V0_3_0;
+use cairn_tests::released::{Release, V0_3_0, V0_4_0};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, bins, files, mounts, prepared, run};
 use rustix::process::Signal;
@@ -14,10 +14,21 @@ use super::{NAME, Owner, Program, SQLITE, Setup};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
+/// A commit log is open during this upgrade.
 #[test]
-fn synced_database_keeps_every_row_through_an_upgrade_and_a_takeover_by_its_old_agent() {
+fn synced_database_keeps_every_row_through_an_upgrade_from_0_4_0_and_a_takeover_by_its_old_agent() {
+    upgrade_and_take_over(V0_4_0);
+}
+
+/// This agent knows no commit logs.
+#[test]
+fn synced_database_keeps_every_row_through_an_upgrade_from_0_3_0_and_a_takeover_by_its_old_agent() {
+    upgrade_and_take_over(V0_3_0);
+}
+
+fn upgrade_and_take_over(release: Release) {
     let can_run = mounts::can_use_fuse() && SQLITE.is_installed();
-    let Some((old_cairnd, old_cairn)) = V0_3_0.programs().filter(|_| can_run) else { return };
+    let Some((old_cairnd, old_cairn)) = release.programs().filter(|_| can_run) else { return };
     let dir = tempfile::tempdir().unwrap();
     prepared::configure(dir.path(), 3, 0, &[]);
     let cluster = Cluster::start_by(&old_cairnd, dir, 3, 0);
@@ -32,13 +43,15 @@ fn synced_database_keeps_every_row_through_an_upgrade_and_a_takeover_by_its_old_
     let cluster = &setup.cluster;
     let mut standby = agent(cluster, &bins::cairn(), "n2", &second);
     standby.until("standing_by");
+    let segments = || files::names(&cluster.node("n2").dir.join("segments"));
+    let before_move = segments();
     cluster.cairn("n2", ["move", NAME, "--to", "n2", "--timeout", "90s"]).expect(0);
     let acknowledged = old.writer.end();
     let (mut new, records) = Owner::take_over(setup.program, standby, second);
     assert!((acknowledged..=acknowledged + 1).contains(&records), "{records} of {acknowledged} records");
 
     until("the new agent has a commit log", || {
-        files::names(&cluster.node("n2").dir.join("segments")).into_iter().find(|name| name.ends_with(".commits"))
+        segments().into_iter().find(|name| name.ends_with(".0.commits") && !before_move.contains(name))
     });
     new.until_more_records();
     cluster.kill("n2");
