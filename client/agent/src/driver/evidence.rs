@@ -64,7 +64,9 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
     let needs_digest = newest.is_some_and(|(_, size)| copy.is_some() || may_match(size)) && !host.has_log();
     let digest = if needs_digest { agent.digest(print).await } else { None };
     let is_identified = |copy: &Mark| digest.is_some() && (digest == copy.digest || digest == newest.unzip().0);
-    let is_as_loaded = copy.is_some_and(|copy| !is_identified(copy)) && host.is_as_loaded().await;
+    // Damage on the disk leaves the fingerprint as it is. Such a copy must not be offered as unsaved work.
+    let is_untouched = agent.delivered.get() == Some(print.content) && print.content != 0;
+    let is_as_loaded = copy.is_some_and(|copy| !is_identified(copy)) && (is_untouched || host.is_as_loaded().await);
     // Any other mark has a fingerprint, which shows each change.
     let is_unsaved = mark.as_ref().is_some_and(|mark| mark.held != Held::Copy && mark.left.is_none());
     Some(Files {

@@ -208,8 +208,8 @@ impl<'a, H: Host> Scrubber<'a, H> {
         let _turn = self.turn.lock().await;
         let is_same = self.agent.host.print().await.is_some_and(|now| now.content == print.content);
         if is_same && (found.is_none() || found != expected) {
-            // The digest of a directory also covers the owners, which may differ on purpose.
-            self.fail("does not have the digest of its version");
+            // That need not be damage. The version may be an image or have other owners, and a volume has no digest.
+            self.fail("cannot be shown to match its version");
         }
     }
 

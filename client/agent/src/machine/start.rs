@@ -57,8 +57,8 @@ pub struct Files {
     pub has_backdated_file: bool,
     /// Whether it may lack writes that a version has (R23).
     pub is_volatile: bool,
-    /// Whether it is a loaded directory that has not changed since. Its digest differs from that of its version if
-    /// the owners do.
+    /// Whether it was loaded, and no process has changed it since. Its digest differs from that of its version if the
+    /// owners do, or if the disk has damaged it.
     pub is_as_loaded: bool,
 }
 
