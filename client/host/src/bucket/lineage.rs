@@ -24,11 +24,9 @@ pub(super) async fn advance(lineage: &mut Lineage, state: &StatePath, head: Vers
 
 /// Makes the mark refer to the taken segment. After a crash between the two writes, the files count as outdated.
 pub(super) fn follow(state: &StatePath, taken: &Taken) -> Result<Lineage, FileFault> {
-    let before = read(state);
     let lineage = Lineage::from(taken);
-    let is_new_segment = before.is_none_or(|before| before.segment != lineage.segment);
-    if let Some(mark) = state.read_mark().filter(|_| is_new_segment) {
-        state.write_mark(&lineage.translate(mark, before))?;
+    if let Some(mark) = lineage.follow(state.read_mark(), read(state)) {
+        state.write_mark(&mark)?;
     }
     state.write_beside(SUFFIX, &lineage).map(|()| lineage)
 }

@@ -33,8 +33,14 @@ impl From<&Taken> for Lineage {
 }
 
 impl Lineage {
+    /// Returns the mark to write after a take, or `None` if `mark` stays. That write must precede the one of `self`.
+    pub fn follow(&self, mark: Option<Mark>, before: Option<Self>) -> Option<Mark> {
+        let is_new_segment = before.is_none_or(|before| before.segment != self.segment);
+        mark.filter(|_| is_new_segment).map(|mark| self.translate(mark, before))
+    }
+
     /// Returns the mark for this segment, which has none of the former pins. `before` belongs to the given mark.
-    pub fn translate(&self, mark: Mark, before: Option<Self>) -> Mark {
+    pub(super) fn translate(&self, mark: Mark, before: Option<Self>) -> Mark {
         if before.is_none_or(|before| !self.continues(&before, mark.epoch)) {
             return Mark {
                 ancestry: mark.ancestry,
