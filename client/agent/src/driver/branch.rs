@@ -80,6 +80,12 @@ pub(super) fn on_going_back<H: Host>(agent: &Agent<'_, H>) {
     });
 }
 
+/// Records that the files need a safety pin on the newest version. They also need one on each version before it.
+pub(super) async fn on_safeguard<H: Host>(agent: &Agent<'_, H>) {
+    agent.branch.change(Ancestry::set_changed);
+    agent.rewrite_mark().await;
+}
+
 /// Records that a command is about to start.
 pub(super) fn on_start<H: Host>(agent: &Agent<'_, H>) {
     agent.branch.is_mounted.set(agent.config.settings.capture.is_mounted());

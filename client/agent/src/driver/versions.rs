@@ -8,6 +8,7 @@ use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
 
 use super::agent::Agent;
+use super::branch;
 use super::name::output;
 use crate::host::Host;
 use crate::machine::{Event, History, Kept, Origin, Print, Topic, Unsaved};
@@ -110,6 +111,7 @@ pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, c
         let state = agent.config.settings.state.display();
         tracing::warn!("{state} was changed during a stop; a rollback to version {version} undoes that");
     }
+    branch::on_safeguard(agent).await;
     match agent.report(&agent.committer(), Report::Safeguard(version, cause)).await {
         Ok(is_set) => Event::Safeguarded(is_set),
         // A node of 0.3.0 or 0.4.0 cannot parse this report. Another process may also have saved a version.

@@ -29,6 +29,9 @@ pub struct Ancestry {
     earlier: Vec<(BranchId, u64)>,
     /// The highest counter of a branch that has been dropped from that list, or 0.
     forgotten: u64,
+    /// The counter at the last load or edit, after which the files may lack the writes of earlier versions.
+    #[serde(default)]
+    replaced: u64,
     /// `None` until the registration has a version.
     base: Option<Base>,
     /// The registration of the name.
@@ -94,7 +97,17 @@ impl Ancestry {
     /// Returns the ancestry of files that have passed no version of this segment.
     pub fn new(segment: SegmentId, cluster: KnownCluster, branch: BranchId) -> Self {
         let outline = Outline::default();
-        Self { counter: 0, branch, earlier: Vec::new(), forgotten: 0, base: None, segment, cluster, outline }
+        Self {
+            counter: 0,
+            branch,
+            earlier: Vec::new(),
+            forgotten: 0,
+            replaced: 0,
+            base: None,
+            segment,
+            cluster,
+            outline,
+        }
     }
 
     /// Returns whether the files descend from `head`. `directory` is their current [`Outline::directory`].
@@ -112,8 +125,9 @@ impl Ancestry {
             return if base.is_assumed { Descent::Unknown } else { Descent::Proven };
         }
         let own_label = head.label.filter(|label| label.version == head.version);
-        if own_label.is_some_and(|label| self.has_reached(label)) {
-            return Descent::Proven;
+        if let Some(label) = own_label.filter(|label| self.has_reached(*label)) {
+            // A bucket may lack a rollback and its safety pin, which were only on a node that is lost.
+            return if label.counter > self.replaced { Descent::Proven } else { Descent::Unknown };
         }
         if head.segment != self.segment {
             return Descent::Disproven;
@@ -157,6 +171,7 @@ impl Ancestry {
 
     /// Records that the files are those of `head`, and begins a branch.
     pub fn set_loaded(&mut self, head: &Head, branch: BranchId) {
+        self.replaced = self.counter;
         self.fork(branch);
         if let Some(label) = head.label {
             self.remember(label.branch, label.counter);
@@ -168,6 +183,12 @@ impl Ancestry {
     /// Records that the files continue `head` without evidence. Their descent stays unknown until a version follows.
     pub fn assume(&mut self, head: &Head) {
         self.base = Some(Base { version: head.version, digest: head.digest, is_assumed: true });
+    }
+
+    /// Records that the files may not continue the versions that they have passed.
+    pub fn set_changed(&mut self) {
+        self.replaced = self.counter;
+        self.base.iter_mut().for_each(|base| base.is_assumed = true);
     }
 
     /// Counts a save of the files as they are now, and returns the label for its version.
@@ -256,13 +277,19 @@ mod tests {
 
     /// A bucket may lag behind, and later be imported.
     #[test]
-    fn files_still_descend_from_a_loaded_version_after_later_loads() {
+    fn descent_from_passed_versions_is_unknown_after_a_load_or_an_edit() {
         let loaded = save(&mut first(), 1);
         let mut files = Ancestry { branch: BranchId(1), ..first() };
         files.set_loaded(&loaded, BranchId(2));
         let own = save(&mut files, 2);
         let newest = save(&mut files, 3);
         files.set_loaded(&newest, BranchId(3));
-        assert_eq!([loaded, own, newest].map(|head| files.descent(&head, None)), [Descent::Proven; 3]);
+        let later = save(&mut files, 4);
+        let descents = [loaded, own, newest, later].map(|head| files.descent(&head, None));
+        assert_eq!(descents, [Descent::Unknown, Descent::Unknown, Descent::Proven, Descent::Proven]);
+        files.set_changed();
+        let edited = save(&mut files, 5);
+        let descents = [newest, later, edited].map(|head| files.descent(&head, None));
+        assert_eq!(descents, [Descent::Unknown, Descent::Unknown, Descent::Proven]);
     }
 }
