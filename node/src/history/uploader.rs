@@ -210,7 +210,8 @@ impl Uploader {
             return Ok(());
         }
         self.append_pinned(&writer, &state, segment).await?;
-        self.append(&writer, &state, segment, segment.head).await
+        self.append(&writer, &state, segment, segment.head).await?;
+        self.update_safety_pins(&writer, &state, segment).await
     }
 
     async fn append(&self, writer: &Writer, state: &State, segment: &Segment, version: Version) -> Result<(), Error> {

@@ -45,7 +45,12 @@ impl Uploader {
         }
     }
 
-    async fn update_safety_pins(&self, writer: &Writer, state: &State, segment: &Segment) -> Result<(), Error> {
+    pub(super) async fn update_safety_pins(
+        &self,
+        writer: &Writer,
+        state: &State,
+        segment: &Segment,
+    ) -> Result<(), Error> {
         if self.node.setup.is_mirrored() {
             return Ok(());
         }
@@ -59,9 +64,11 @@ impl Uploader {
             cause: pin.cause,
         });
         let new = self.status().rolled_back.filter(|note| note.version == writer.newest()).or(note);
+        // A rollback to a pinned version ends its pin, which the history needs until it has that rollback.
+        let is_current = writer.newest() >= segment.head;
         // This node may not have applied the commit that has put another node's pin into effect.
         let has_ended = |note: &SafetyNote| {
-            note.generation == generation && note.version < segment.head && own(note.version).is_none()
+            is_current && note.generation == generation && note.version < segment.head && own(note.version).is_none()
         };
         self.check(writer.update_safety_pins(new, |note| !note.has_expired(now) && !has_ended(note)).await)
     }
