@@ -18,7 +18,7 @@
 //! | R20 | a segment is [`steered`] only as its rules and its pending order allow | every applied entry, and the agents' actions |
 //! | R23 | an fsync that has returned is [`synced`]: every later command starts with it | the simulated applications' states |
 //! | R24 | a takeover is [`lossless`] unless the owner's machine or its files are lost or cut off | the simulated applications' writes |
-//! | R28 | a version has [`descended`] from the one before it, or that one has a pin | the states of all versions |
+//! | R27, R28 | a version has [`descended`] from the one before it, or that one has a safety pin | the states of all versions |
 //!
 //! Each check is a pure function over plain data that returns the violations as text. The tests with real processes
 //! use the same checks, except [`archived`], which reads the objects directly, [`rights`] and [`steered`], which need

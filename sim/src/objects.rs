@@ -22,11 +22,17 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use cairn_node::env::{Listed, ObjectError};
+use cairn_node::global::history::HistoryHost;
+use cairn_node_history::History;
+use cairn_node_history::format::secrets::Secrets;
+use cairn_store::name::Name;
 
 pub use fault::Fault;
 pub use mem::MemObjects;
 
+use crate::clock::SimClock;
 use crate::rng::SplitMix;
+use crate::spawn::SimSpawn;
 use contents::{Shelf, Write};
 use fault::Faults;
 
@@ -66,6 +72,18 @@ impl Store {
         MemObjects::new(machine, self.clone())
     }
 
+    /// Returns the history of a name, as a machine without a node reaches it.
+    pub fn history(&self, name: &Name, rng: &SplitMix) -> History {
+        let rng = || SplitMix::new(rng.below(u64::MAX));
+        let host = HistoryHost {
+            objects: Arc::new(self.open("reader")),
+            clock: Arc::new(SimClock::new(Default::default())),
+            rng: Arc::new(rng()),
+            spawn: Arc::new(SimSpawn::new(rng(), Default::default())),
+        };
+        History::new(Arc::new(host), Secrets::UNENCRYPTED, name)
+    }
+
     /// Whether the store verifies the checksums of uploads.
     pub fn compares(&self) -> bool {
         self.0.compares.load(Ordering::Relaxed)
@@ -79,6 +97,11 @@ impl Store {
     /// Injects a fault for one machine, or for all if `machine` is `None`. A machine's own fault takes precedence.
     pub fn fail(&self, machine: Option<&str>, fault: Fault) {
         self.lock().faults.set(machine, fault);
+    }
+
+    /// Clears the fault of one machine.
+    pub fn clear_fault(&self, machine: &str) {
+        self.lock().faults.clear(machine);
     }
 
     /// Clears all faults. Delayed writes still arrive.

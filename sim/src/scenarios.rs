@@ -20,6 +20,7 @@ mod full;
 mod global;
 mod half_checkpoint;
 mod hands;
+mod hands_with_a_bucket;
 mod histories;
 mod keys;
 mod large_entries;
@@ -64,6 +65,7 @@ use cairn_node::support::limits::Limits;
 use cairn_store::level::Level;
 use futures::FutureExt as _;
 
+use self::hands_with_a_bucket as hands_with_a_bucket_and_standbys;
 use crate::cluster::Cluster;
 use crate::world::{Scenario, Spec, Tiered};
 
@@ -149,6 +151,8 @@ pub static ALL: &[Play] = &[
     play!(half_checkpoint, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(hands, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     Play { name: "hands_with_a_witness", spec: hands::witnessed_spec, scenario: || whole(hands::play) },
+    play!(hands_with_a_bucket, hands_with_a_bucket::spec()),
+    play!(hands_with_a_bucket_and_standbys, Spec { are_rivals_fenced: true, ..hands_with_a_bucket::spec() }),
     play!(outages, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(late_save, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),
     play!(decisions, Spec { applications: true, step: Duration::from_millis(5), ..Spec::default() }),

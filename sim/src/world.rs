@@ -28,6 +28,7 @@ use crate::cluster::Cluster;
 use crate::objects::Store;
 use crate::rng::SplitMix;
 use crate::trace::Trace;
+pub use boot::HEAD_LEASE;
 pub use control::{Action, Control};
 use machine::APPLICATIONS;
 pub use machine::{Applications, Machine};
@@ -46,6 +47,8 @@ pub struct Spec {
     pub late: usize,
     /// Number of further clusters on the same object store, named `r1`, `r2`, …. Each is one embedded node.
     pub rivals: usize,
+    /// Whether those nodes are fenced, as under `--standby`.
+    pub are_rivals_fenced: bool,
     /// Number of zones. 0 gives each machine its own zone.
     pub zones: usize,
     /// The machines that are configured with global storage.
@@ -136,6 +139,7 @@ impl Default for Spec {
             are_witnesses: false,
             late: 0,
             rivals: 0,
+            are_rivals_fenced: false,
             zones: 0,
             tiered: Tiered::Nobody,
             limits: Limits { reserve: 1 << 20, log_part_bytes: 8 << 10, ..Limits::default() },
@@ -199,7 +203,9 @@ pub fn run(spec: Spec, seed: u64, trace: &Trace, scenario: Scenario) -> anyhow::
             }
         });
     }
-    for machine in machines.iter().filter(|machine| spec.applications && machine.role == Role::Executor) {
+    for machine in
+        machines.iter().chain(&rivals).filter(|machine| spec.applications && machine.role == Role::Executor)
+    {
         let (here, trace) = (machine.clone(), trace.clone());
         sim.host(machine.applications_host(), move || {
             let (machine, trace) = (here.clone(), trace.clone());
@@ -367,6 +373,13 @@ impl World {
             }
             Action::Kill(names) => {
                 self.named(names).filter(|machine| machine.is_on()).for_each(|machine| Self::kill(sim, machine));
+            }
+            Action::Respawn(name) => {
+                if let Some(machine) = self.machines.iter().find(|m| m.name == *name && !m.is_on())
+                    && sim.is_host_running(machine.applications_host())
+                {
+                    self.start(sim, machine);
+                }
             }
             Action::Wipe(name) => {
                 self.machines.iter().filter(|m| m.name == *name && !m.is_on()).for_each(|m| m.wipe());

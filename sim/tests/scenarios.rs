@@ -269,6 +269,12 @@ fn restored_copied_and_wiped_files_never_replace_the_newest_version() {
 }
 
 #[test]
+fn restored_machines_and_old_heads_never_replace_the_newest_version_in_a_bucket() {
+    play("hands_with_a_bucket");
+    play("hands_with_a_bucket_and_standbys");
+}
+
+#[test]
 fn last_complete_checkpoint_outlasts_torn_versions() {
     play("half_checkpoint");
 }

@@ -10,6 +10,7 @@ use cairn_client_agent::machine::{Capture, Settings};
 use cairn_store::application::FellBack;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
+use cairn_store::segment::Version;
 use tokio::time::{Instant, sleep};
 
 use super::application::{Behaviour, Obstacle, WriteMode};
@@ -19,19 +20,19 @@ use super::operator::Operator;
 use super::site::Site;
 use super::supervisor;
 use crate::cluster::Cluster;
-use crate::invariants::alone;
+use crate::invariants::{alone, descended};
 use crate::rng::SplitMix;
 
 /// Most machines with an agent.
 const SITES_MAX: usize = 3;
 /// Time limit for a first save, for the recovery after all faults, and for an exit. A save whose receipt a fault has
 /// dropped waits two minutes for it, as for a slow disk.
-const RECOVERY_MAX: Duration = Duration::from_secs(180);
+pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// How long a command must run to count as recovered.
 const STEADY: Duration = Duration::from_secs(10);
 /// The lease of `cairn run`.
 const DEFAULT_LEASE: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The failures that a deployment is made for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -198,6 +199,28 @@ impl Deployment {
         }
     }
 
+    /// Checks after each commit that every version continues the one before it, or that one has a safety pin.
+    ///
+    /// # Errors
+    /// That is not so.
+    pub async fn check_descent<T>(&self) -> anyhow::Result<T> {
+        let mut checked = None;
+        loop {
+            let state = self.ledger.state().unwrap_or_default();
+            if let Some(segment) = state.by_name(self.name()).filter(|it| Some((it.id, it.head)) != checked) {
+                let mut versions = self.ledger.committed_since(Version::NONE);
+                versions.retain(|(version, _)| *version <= segment.head);
+                checked = versions.last().map(|(version, _)| (segment.id, *version));
+                let pinned = state.safety_pins_of(segment).map(|(version, _)| version);
+                let pinned = pinned.filter(|version| segment.versions.contains_key(version)).collect();
+                if let Some(wrong) = descended::violation(self.name(), &versions, &pinned) {
+                    bail!("{wrong}");
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     fn operator(&self) -> Operator<'_> {
         let machines = self.sites.iter().map(|site| site.machine.name.as_str()).collect();
         let rng = SplitMix::new(self.rng.below(u64::MAX));
@@ -301,7 +324,7 @@ impl Deployment {
     }
 }
 
-fn config(name: Name, capture: Capture, rng: &SplitMix) -> AgentConfig {
+pub(super) fn config(name: Name, capture: Capture, rng: &SplitMix) -> AgentConfig {
     let seconds = |most: u64| Duration::from_millis(1_000 + rng.below(most * 1_000));
     let has_hooks = rng.below(4) == 0;
     let settings = Settings {
@@ -325,7 +348,7 @@ fn config(name: Name, capture: Capture, rng: &SplitMix) -> AgentConfig {
     AgentConfig { name, settings, lease: Some(seconds(5)), terms }
 }
 
-async fn until(what: &str, limit: Duration, condition: impl Fn() -> bool) -> anyhow::Result<()> {
+pub(super) async fn until(what: &str, limit: Duration, condition: impl Fn() -> bool) -> anyhow::Result<()> {
     let deadline = Instant::now() + limit;
     while !condition() {
         ensure!(Instant::now() < deadline, "J: no command {what} within {limit:?}");

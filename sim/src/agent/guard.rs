@@ -91,6 +91,9 @@ async fn guard(
     };
     let found = site.content();
     site.ledger.began(&site.machine.name, epoch, &found);
+    if let Some(session) = site.session.get() {
+        session.began(&site.machine.name, &found.steps);
+    }
     if site.spool.get() == SpoolSpace::Full {
         site.spool.set(SpoolSpace::Free);
     }

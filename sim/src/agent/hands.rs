@@ -1,11 +1,11 @@
-//! An operator who restores, copies and wipes the files of machines, and the check that no version is lost to that (R28).
+//! An operator who stops machines, restores, copies or wipes their files and nodes, and starts them in any order (R28).
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use cairn_client_agent::machine::{Ancestry, KnownCluster};
+use anyhow::Context as _;
+use cairn_client_agent::machine::{Ancestry, Held, KnownCluster};
 use cairn_store::branch::BranchId;
 use cairn_store::id::{ClusterId, SegmentId};
 use cairn_store::segment::Version;
@@ -13,16 +13,16 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::content::Content;
+use super::deployment::{RECOVERY_MAX, until};
 use super::home::Backup;
+use super::node_disk::{self, NodeBackup};
 use super::site::Site;
-use crate::cluster::Cluster;
-use crate::invariants::descended::{self, Succession};
 use crate::rng::SplitMix;
 
-/// Interval between two checks of the versions.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of saves of the files from another cluster. It is above the counter of any run.
 const FOREIGN_SAVES: u64 = 1000;
+/// Longest time between the boots of two machines, in milliseconds.
+const BOOT_GAP_MS_MAX: u64 = 4_000;
 
 /// The files that a machine has after its next boot.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +33,8 @@ enum Change {
     Restore,
     /// The same, with a mark as release 0.4.0 writes it.
     RestoreWithOldMark,
+    /// The state of that backup, beside the mark of a clean stop.
+    RestoreState,
     /// Those of any earlier backup of any machine.
     CopyAny,
     /// No state, beside its mark.
@@ -43,44 +45,103 @@ enum Change {
     BringForeign,
 }
 
+/// The data directory that a machine has after its next boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NodeChange {
+    /// Its own.
+    None,
+    /// That of its last backup. The manual allows this only under `--to`.
+    Restore,
+    /// An empty one.
+    Wipe,
+}
+
 /// The operator, with the backups.
 pub struct Hands<'a> {
-    cluster: &'a Cluster,
+    sites: &'a [Rc<Site>],
     rng: SplitMix,
     backups: RefCell<Vec<(Rc<Site>, Backup)>>,
-    /// The newest version whose predecessor has been checked.
-    checked: Cell<Version>,
+    /// The node at the time of the last backup.
+    node: RefCell<Option<NodeBackup>>,
 }
 
 impl<'a> Hands<'a> {
     /// Returns an operator without backups.
-    pub fn new(cluster: &'a Cluster, rng: SplitMix) -> Self {
-        Self { cluster, rng, backups: RefCell::default(), checked: Cell::default() }
+    pub fn new(sites: &'a [Rc<Site>], rng: SplitMix) -> Self {
+        Self { sites, rng, backups: RefCell::default(), node: RefCell::default() }
     }
 
-    /// Takes a backup of the state and its mark, as of this instant.
+    /// Takes a backup of the machine, as of this instant.
     pub fn back_up(&self, site: &Rc<Site>) {
         self.backups.borrow_mut().push((site.clone(), site.home.backup()));
+        self.node.replace(site.session.get().map(|_| NodeBackup::of(site)));
     }
 
-    /// Cuts the power of the machine of the last backup, changes its files, and boots it.
+    /// Switches off the machine of the last backup, or all machines. Changes that machine, and boots them.
     ///
     /// # Errors
-    /// There is no backup, or the disk cannot take the files.
+    /// There is no backup, or the machine cannot be changed.
     pub async fn meddle(&self) -> anyhow::Result<()> {
         let (site, last) = self.backups.borrow().last().cloned().context("there is no backup")?;
-        let name = site.machine.name.as_str();
-        self.cluster.crash(&[name]).await;
-        let change = self.choose(&site);
-        tracing::info!(machine = name, ?change, "the operator changes the files");
+        let (change, node_change) = self.choose(&site);
+        tracing::info!(machine = site.machine.name, ?change, ?node_change, "the operator changes a machine");
+        // The other members have to remove a wiped one.
+        let needs_others = node_change == NodeChange::Wipe && site.session.get().is_none();
+        if matches!(change, Change::RestoreState) {
+            self.shut_down().await?;
+        } else if needs_others || self.rng.below(4) > 0 {
+            crash(&site).await;
+        } else if self.rng.below(2) == 0 {
+            self.shut_down().await?;
+        } else {
+            self.crash_all().await;
+        }
+        let files = self.change_files(&site, change, last);
         let own = site.home.backup();
-        let files = match change {
+        match node_change {
+            NodeChange::None => {}
+            NodeChange::Restore => self.node.take().context("the node has no backup")?.restore(&site),
+            NodeChange::Wipe => node_disk::wipe(&site).await?,
+        }
+        site.home.restore(files.as_ref().unwrap_or(&own))?;
+        if files.is_some() {
+            site.ledger.outdated(&site.machine.name);
+        }
+        self.boot(|_| true).await;
+        Ok(())
+    }
+
+    fn choose(&self, site: &Site) -> (Change, NodeChange) {
+        use Change::{BringForeign, CopyAny, Restore, RestoreState, RestoreWithOldMark, WipeMark, WipeState};
+        let rng = &self.rng;
+        // The check of fsyncs allows no start on stale files.
+        if !site.has_sync() && rng.below(10) == 0 {
+            return (RestoreState, NodeChange::None);
+        }
+        let all = [Change::None, Change::None, Restore, Restore, Restore, CopyAny, WipeState, WipeMark, BringForeign];
+        let change = if !site.has_sync() && rng.below(6) == 0 { RestoreWithOldMark } else { rng.one_of(all) };
+        let node_change = match site.session.get() {
+            Some(_) => rng.one_of([NodeChange::None, NodeChange::Restore, NodeChange::Wipe]),
+            None if rng.below(8) == 0 => NodeChange::Wipe,
+            None => NodeChange::None,
+        };
+        (change, node_change)
+    }
+
+    /// Returns the new files of a machine that is off, or `None` if they stay.
+    fn change_files(&self, site: &Site, change: Change, last: Backup) -> Option<Backup> {
+        let own = site.home.backup();
+        match change {
             Change::None => None,
             Change::Restore => Some(last),
             Change::RestoreWithOldMark => {
-                // The command may now start on stale files. Only the pin is required.
-                site.ledger.went_back(name, Version::NONE);
+                allow_older_start(site);
                 Some(with_ancestry(last, None))
+            }
+            Change::RestoreState => {
+                own.mark.as_ref()?.left?;
+                allow_older_start(site);
+                Some(Backup { state: last.state, ..own })
             }
             Change::CopyAny => {
                 let backups = self.backups.borrow();
@@ -89,20 +150,7 @@ impl<'a> Hands<'a> {
             Change::WipeState => Some(Backup { state: None, ..own }),
             Change::WipeMark => Some(Backup { mark: None, ..own }),
             Change::BringForeign => Some(self.foreign(own)),
-        };
-        if let Some(files) = files {
-            site.home.restore(&files)?;
-            site.ledger.outdated(name);
         }
-        self.cluster.start(&[name]).await;
-        Ok(())
-    }
-
-    fn choose(&self, site: &Site) -> Change {
-        use Change::{BringForeign, CopyAny, Restore, RestoreWithOldMark, WipeMark, WipeState};
-        let all = [Change::None, Change::None, Restore, Restore, Restore, CopyAny, WipeState, WipeMark, BringForeign];
-        // The check of fsyncs allows no start on stale files.
-        if !site.has_sync() && self.rng.below(6) == 0 { RestoreWithOldMark } else { self.rng.one_of(all) }
     }
 
     fn foreign(&self, own: Backup) -> Backup {
@@ -116,33 +164,72 @@ impl<'a> Hands<'a> {
         with_ancestry(Backup { state: Some(state), is_volatile: false, ..own }, Some(ancestry))
     }
 
-    /// Checks each new version of the site's name.
+    /// Asks all agents to exit, and then switches their machines off.
     ///
     /// # Errors
-    /// A version does not continue the one before it, and that one has no pin.
-    pub async fn check_continuously<T>(&self, site: &Site) -> anyhow::Result<T> {
-        loop {
-            if let Some(wrong) = self.check(site) {
-                bail!("{wrong}");
+    /// An agent does not exit.
+    pub async fn shut_down(&self) -> anyhow::Result<()> {
+        self.sites.iter().for_each(|site| site.end());
+        until("exited", RECOVERY_MAX, || self.sites.iter().all(|site| site.has_ended())).await?;
+        self.crash_all().await;
+        Ok(())
+    }
+
+    /// Cuts the power of all machines.
+    pub async fn crash_all(&self) {
+        futures::future::join_all(self.sites.iter().map(|site| crash(site))).await;
+    }
+
+    /// Boots the machines that are off, in any order, with the agents that `is_enabled` accepts.
+    pub async fn boot(&self, is_enabled: impl Fn(&Site) -> bool) {
+        let mut off: Vec<_> = self.sites.iter().filter(|site| site.is_off.get()).collect();
+        while !off.is_empty() {
+            let site = off.swap_remove(self.rng.index(off.len()));
+            site.set_enabled(is_enabled(site));
+            site.is_off.set(false);
+            site.cluster.start(&[&site.machine.name]).await;
+            if !off.is_empty() {
+                sleep(Duration::from_millis(self.rng.below(BOOT_GAP_MS_MAX))).await;
             }
-            sleep(CHECK_INTERVAL).await;
         }
     }
 
-    fn check(&self, site: &Site) -> Option<String> {
-        let (name, state) = (site.ledger.name(), site.ledger.state()?);
-        let segment = state.by_name(name)?;
-        let mut versions = site.ledger.committed_since(self.checked.get());
-        versions.retain(|(version, _)| *version <= segment.head);
-        self.checked.set(versions.last()?.0);
-        versions.windows(2).find_map(|pair| {
-            let [(version, before), (next, after)] = pair else { return None };
-            let has_pin = segment.versions.get(version).is_some_and(|record| record.pinned);
-            let is_pinned = has_pin || state.safety_pins.contains_key(&(segment.id, *version));
-            let succession = Succession { version: *version, before, after, is_pinned };
-            descended::violation(name, &succession).filter(|_| version.next() == *next)
-        })
+    /// Stops all agents, removes the name from their cluster, and starts the standbys again. Returns the steps of the
+    /// files that must become the first version, or `None` if the manual leaves that open.
+    ///
+    /// # Errors
+    /// An agent does not exit, or the removal fails.
+    pub async fn remove_name(&self) -> anyhow::Result<Option<Vec<u64>>> {
+        let Site { cluster, ledger, machine, .. } = &**self.sites.first().context("there is no agent")?;
+        self.shut_down().await?;
+        let is_copy = |site: &&Rc<Site>| {
+            let mark = site.home.read_mark().filter(|mark| mark.held == Held::Copy);
+            site.home.read().is_some() && mark.is_some_and(|mark| mark.ancestry.is_some())
+        };
+        let owner = match *Vec::from_iter(self.sites.iter().filter(|site| !is_copy(site))) {
+            [owner] if owner.config.settings.standby => owner,
+            _ => return Ok(None),
+        };
+        self.boot(|_| false).await;
+        cluster.ready().await?;
+        ledger.removed();
+        cluster.client(&machine.name)?.remove(cluster.new_request(), ledger.name(), None).await?;
+        self.crash_all().await;
+        let steps = owner.content().steps;
+        self.boot(|site| site.config.settings.standby).await;
+        Ok(Some(steps))
     }
+}
+
+async fn crash(site: &Site) {
+    site.is_off.set(true);
+    site.cluster.crash(&[&site.machine.name]).await;
+}
+
+/// Records that the command may start on stale files. Only the safety pin is required.
+fn allow_older_start(site: &Site) {
+    site.ledger.went_back(&site.machine.name, Version::NONE);
+    site.session.get().iter().for_each(|session| session.uploads.allows_older.set(true));
 }
 
 fn with_ancestry(mut backup: Backup, ancestry: Option<Ancestry>) -> Backup {

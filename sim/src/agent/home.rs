@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use cairn_client_agent::machine::{Mark, Print};
+use cairn_client_agent::machine::{Lineage, Mark, Print};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::digest::Digest;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::disk::MemDisk;
 use crate::files::Files;
@@ -22,6 +24,7 @@ const ASIDE: &str = "home/state.replaced";
 const MARK: &str = "home/.state.cairn";
 /// Temporary file that is renamed to `MARK`.
 const MARK_DRAFT: &str = "home/.state.cairn-new";
+const LINEAGE: &str = "home/.state.cairn-lineage";
 const VOLATILE: &str = "home/.state.cairn-volatile";
 /// Timestamp granularity: a second write within this time may leave the modification time unchanged.
 const TICK: Duration = Duration::from_millis(50);
@@ -42,6 +45,7 @@ pub(super) struct Home {
 pub(super) struct Backup {
     pub(super) state: Option<Vec<u8>>,
     pub(super) mark: Option<Mark>,
+    pub(super) lineage: Option<Lineage>,
     pub(super) is_volatile: bool,
 }
 
@@ -163,13 +167,24 @@ impl Home {
     }
 
     pub(super) fn backup(&self) -> Backup {
-        Backup { state: self.read(), mark: self.read_mark(), is_volatile: self.is_volatile() }
+        Backup {
+            state: self.read(),
+            mark: self.read_mark(),
+            lineage: self.read_lineage(),
+            is_volatile: self.is_volatile(),
+        }
     }
 
     /// Replaces the files durably. The machine must be off.
     pub(super) fn restore(&self, backup: &Backup) -> io::Result<()> {
         let mark = backup.mark.as_ref().map(serde_json::to_vec).transpose()?;
-        let contents = [(STATE, backup.state.clone()), (MARK, mark), (VOLATILE, backup.is_volatile.then(Vec::new))];
+        let lineage = backup.lineage.as_ref().map(serde_json::to_vec).transpose()?;
+        let contents = [
+            (STATE, backup.state.clone()),
+            (MARK, mark),
+            (LINEAGE, lineage),
+            (VOLATILE, backup.is_volatile.then(Vec::new)),
+        ];
         self.disk.with_files(|files| {
             for (path, bytes) in contents {
                 files.remove(path);
@@ -182,16 +197,34 @@ impl Home {
 
     /// Reads the mark. A corrupt mark counts as missing.
     pub(super) fn read_mark(&self) -> Option<Mark> {
-        let file = self.disk.with_files(|files| files.open(MARK)).ok()?;
-        file.with(|bytes| serde_json::from_slice(bytes).ok())
+        self.read_json(MARK)
     }
 
     /// Writes the mark durably.
     pub(super) fn write_mark(&self, mark: &Mark) -> Result<(), Fault> {
-        let written = serde_json::to_vec(mark)
+        self.write_json(MARK, mark)
+    }
+
+    /// Reads the record that `--to` keeps beside the mark.
+    pub(super) fn read_lineage(&self) -> Option<Lineage> {
+        self.read_json(LINEAGE)
+    }
+
+    /// Writes that record durably.
+    pub(super) fn write_lineage(&self, lineage: &Lineage) -> Result<(), Fault> {
+        self.write_json(LINEAGE, lineage)
+    }
+
+    fn read_json<T: DeserializeOwned>(&self, path: &str) -> Option<T> {
+        let file = self.disk.with_files(|files| files.open(path)).ok()?;
+        file.with(|bytes| serde_json::from_slice(bytes).ok())
+    }
+
+    fn write_json(&self, path: &str, value: &impl Serialize) -> Result<(), Fault> {
+        let written = serde_json::to_vec(value)
             .map_err(io::Error::from)
-            .and_then(|text| self.disk.with_files(|files| put(files, MARK_DRAFT, MARK, &text, true)));
-        written.map_err(|error| fault("write", MARK, &error))
+            .and_then(|text| self.disk.with_files(|files| put(files, MARK_DRAFT, path, &text, true)));
+        written.map_err(|error| fault("write", path, &error))
     }
 }
 

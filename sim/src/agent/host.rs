@@ -42,6 +42,7 @@ pub(super) struct SimHost {
     /// Whether the command runs with `--sync` just now.
     pub(super) is_mounted: Cell<bool>,
     node: NodeName,
+    cluster: ClusterId,
     /// The bytes of the cut that was just taken.
     cut: RefCell<Option<Vec<u8>>>,
     pub(super) parent: RefCell<Option<Parent>>,
@@ -57,10 +58,11 @@ pub(super) struct SimHost {
 }
 
 impl SimHost {
-    pub(super) fn new(site: &Rc<Site>) -> anyhow::Result<Self> {
+    pub(super) fn new(site: &Rc<Site>, cluster: ClusterId) -> anyhow::Result<Self> {
         Ok(Self {
             site: site.clone(),
             node: site.machine.node_name()?,
+            cluster,
             is_mounted: Cell::default(),
             cut: RefCell::default(),
             parent: RefCell::default(),
@@ -94,10 +96,10 @@ impl Host for SimHost {
     }
 
     fn cluster(&self) -> KnownCluster {
-        KnownCluster { id: ClusterId(Default::default()), peers: Vec::new() }
+        KnownCluster { id: self.cluster, peers: Vec::new() }
     }
 
-    /// A run has only one cluster at a time.
+    /// A run has only one cluster with several nodes.
     async fn is_alive(&self, _cluster: &KnownCluster) -> bool {
         false
     }

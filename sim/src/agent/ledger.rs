@@ -48,6 +48,8 @@ pub(super) struct Ledger {
     ended_well: Cell<bool>,
     /// The last revision that was checked.
     seen: Cell<u64>,
+    /// The revision at which the name was last removed.
+    removed: Cell<u64>,
     /// Whether an agent has failed to write its mark.
     unmarked: Cell<bool>,
     /// The last writer according to each machine's mark. A command on a copy is the trial of an older version.
@@ -108,6 +110,7 @@ impl Ledger {
             whole: Cell::default(),
             ended_well: Cell::default(),
             seen: Cell::default(),
+            removed: Cell::default(),
             unmarked: Cell::default(),
             held: RefCell::default(),
             stale_marks: RefCell::default(),
@@ -239,10 +242,17 @@ impl Ledger {
         segment.versions.iter().filter(|(_, record)| record.pinned).map(|(version, _)| *version).collect()
     }
 
-    /// Returns the steps of every committed version, starting at `from`.
+    /// Records that the name is being removed. The next registration counts its versions from 1.
+    pub(super) fn removed(&self) {
+        self.removed.set(self.cluster.moment().revision);
+        self.reported.take();
+        self.whole.take();
+    }
+
+    /// Returns the steps of every committed version of the last registration, starting at `from`.
     pub(super) fn committed_since(&self, from: Version) -> Vec<(Version, Vec<u64>)> {
         let (oracle, contents) = (self.cluster.oracle.borrow(), self.contents.borrow());
-        let events = oracle.chronicle.events();
+        let events = oracle.chronicle.events().filter(|event| event.revision > self.removed.get());
         let versions = events.filter(|event| event.change == Change::Version && event.name == self.name);
         let steps = versions.filter_map(|event| {
             let version = event.version.filter(|version| *version >= from)?;

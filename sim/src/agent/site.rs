@@ -1,6 +1,6 @@
 //! One machine's agent, and the data that its parts share.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,6 +29,7 @@ use super::home::Home;
 use super::ledger::Ledger;
 use super::mount::Fsyncs;
 use super::pause::Pause;
+use super::session::Session;
 use crate::clock::{SimClock, Skew};
 use crate::cluster::Cluster;
 use crate::invariants::alone::Command;
@@ -99,6 +100,12 @@ pub struct Site {
     pub is_claiming: Cell<bool>,
     /// Whether the agent reports that it will claim the name for its unsaved files.
     pub(super) is_returning: Cell<bool>,
+    /// Whether the operator has switched the machine off.
+    pub(super) is_off: Cell<bool>,
+    /// The cluster of the machine's node.
+    pub(super) cluster: Cluster,
+    /// Set if the agent runs with `--to`.
+    pub(super) session: OnceCell<Session>,
     pub(super) config: AgentConfig,
     pub(super) behaviour: Rc<Behaviour>,
     pub(super) home: Home,
@@ -145,6 +152,9 @@ impl Site {
             claims: Mutex::default(),
             is_claiming: Cell::default(),
             is_returning: Cell::default(),
+            is_off: Cell::default(),
+            cluster: cluster.clone(),
+            session: OnceCell::new(),
             config,
             behaviour: behaviour.clone(),
             home: Home::new(machine.disk.clone()),
@@ -265,6 +275,11 @@ impl Site {
     pub(super) fn end(&self) {
         self.ending.set(true);
         self.order(Order::End(Signal::TERM.as_raw()));
+    }
+
+    /// Decides whether the agent starts at the next boot.
+    pub(super) fn set_enabled(&self, is_enabled: bool) {
+        self.ending.set(!is_enabled);
     }
 
     /// Returns whether the agent has exited after [`Self::end`].

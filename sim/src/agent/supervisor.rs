@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_client_agent::driver::{self, Orders};
 use cairn_client_agent::machine::Order;
+use cairn_store::id::ClusterId;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use tokio::sync::mpsc;
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 
 use super::host::SimHost;
 use super::site::Site;
+use crate::world::Action;
 
 /// Shortest delay before an agent that has exited is restarted.
 const RESTART_MIN: Duration = Duration::from_secs(1);
@@ -49,7 +51,17 @@ async fn supervise(site: Rc<Site>) {
                 () = site.agent_pause.hold(run_agent(&site, signals)) => {}
             }
             site.agent_pause.resume();
-            sleep(RESTART_MIN + Duration::from_millis(site.rng.below(RESTART_MS_MAX))).await;
+            let delay = sleep(RESTART_MIN + Duration::from_millis(site.rng.below(RESTART_MS_MAX)));
+            if site.session.get().is_none() {
+                delay.await;
+                continue;
+            }
+            // The node of `--to` is a child of the agent.
+            site.cluster.act(Action::Kill(vec![site.machine.name.clone()])).await;
+            delay.await;
+            if !site.is_ending() {
+                site.cluster.act(Action::Respawn(site.machine.name.clone())).await;
+            }
         }
     };
     site.machine_pause.hold(supervised).await;
@@ -61,11 +73,20 @@ async fn run_agent(site: &Rc<Site>, mut signals: Signals) {
     if site.home.is_volatile() {
         site.ledger.outdated(&site.machine.name);
     }
-    let host = match SimHost::new(site) {
+    match site.session.get() {
+        Some(session) => {
+            session.run(site, &mut signals, async |cluster, orders| drive(site, cluster, orders).await).await
+        }
+        None => drive(site, ClusterId(Default::default()), &mut signals).await,
+    }
+}
+
+async fn drive(site: &Rc<Site>, cluster: ClusterId, orders: &mut dyn Orders) {
+    let host = match SimHost::new(site, cluster) {
         Ok(host) => host,
         Err(error) => return site.ledger.add_violation(error.to_string()),
     };
-    let exit = driver::run(&host, site.config.clone(), &mut signals).await;
+    let exit = driver::run(&host, site.config.clone(), orders).await;
     tracing::info!(?exit, "agent exited");
     site.ledger.exited(&site.machine.name, site.config.settings.restarts, &exit);
 }

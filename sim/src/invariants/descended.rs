@@ -1,26 +1,28 @@
-//! R28: each version descends from the one before it, or that one has a pin.
+//! R27, R28: each version descends from the one before it, or that one has a safety pin until a version returns to it.
+
+use std::collections::BTreeSet;
 
 use cairn_store::name::Name;
+use cairn_store::safety::SAFETY_PINS_MAX;
 use cairn_store::segment::Version;
 
-/// Two consecutive versions. A state is the list of the steps that led to it.
-#[derive(Clone, Copy, Debug)]
-pub struct Succession<'a> {
-    /// The earlier version.
-    pub version: Version,
-    /// Its state.
-    pub before: &'a [u64],
-    /// The state of the next version.
-    pub after: &'a [u64],
-    /// Whether the earlier version has a pin of any kind.
-    pub is_pinned: bool,
-}
-
-/// Returns the violation, if there is one.
-pub fn violation(name: &Name, succession: &Succession<'_>) -> Option<String> {
-    let Succession { version, before, after, is_pinned } = *succession;
-    (!after.starts_with(before) && !is_pinned)
-        .then(|| format!("R28: version {version} of {name} has no pin, although the next one does not continue it"))
+/// Returns the first violation. `versions` ascend, each with the list of the steps that led to its state. `pinned` are
+/// those that still exist and have a safety pin.
+///
+/// An ordinary pin does not count, because an agent removes it once its command has run for a minute.
+pub fn violation(name: &Name, versions: &[(Version, Vec<u64>)], pinned: &BTreeSet<Version>) -> Option<String> {
+    let may_be_displaced = |version| pinned.len() >= SAFETY_PINS_MAX && pinned.last() > Some(version);
+    // A rollback to a version ends its pin.
+    let is_continued = |version, steps| versions.iter().any(|later| later.0 > version && later.1.starts_with(steps));
+    versions.windows(2).find_map(|pair| {
+        let [(version, before), (next, _)] = pair else { return None };
+        let is_lost = !pinned.contains(version) && !is_continued(*version, before) && !may_be_displaced(version);
+        is_lost.then(|| {
+            format!(
+                "R28: version {version} of {name} has no safety pin, although version {next} does not continue it"
+            )
+        })
+    })
 }
 
 #[cfg(test)]
@@ -28,12 +30,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_that_is_not_continued_needs_a_pin() {
-        let is_wrong = |after, is_pinned| {
-            let succession = Succession { version: Version(2), before: &[1, 2], after, is_pinned };
-            violation(&"app/state".parse().unwrap(), &succession).is_some()
+    fn version_that_is_not_continued_needs_a_pin_until_later_ones_displace_it() {
+        let is_wrong = |after: &[u64], pinned: &[u64]| {
+            let versions = [(Version(7), vec![1, 2]), (Version(8), after.to_vec())];
+            let pinned = pinned.iter().copied().map(Version).collect();
+            violation(&"app/state".parse().unwrap(), &versions, &pinned).is_some()
         };
-        assert!(!is_wrong(&[1, 2], false) && !is_wrong(&[1, 2, 3], false) && !is_wrong(&[1, 3], true));
-        assert!(is_wrong(&[1], false) && is_wrong(&[1, 3], false));
+        assert!(!is_wrong(&[1, 2], &[]) && !is_wrong(&[1, 2, 3], &[]) && !is_wrong(&[1, 3], &[7]));
+        assert!(is_wrong(&[1], &[]) && is_wrong(&[1, 3], &[8]) && is_wrong(&[1], &[1, 2, 3, 4, 5, 6]));
+        assert!(!is_wrong(&[1], &[2, 3, 4, 5, 6, 8]));
     }
 }

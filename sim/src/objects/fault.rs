@@ -61,6 +61,10 @@ impl Faults {
         }
     }
 
+    pub(super) fn clear(&mut self, machine: &str) {
+        self.machines.remove(machine);
+    }
+
     /// Returns the current fault for `machine`.
     pub(super) fn of(&self, machine: &str) -> Option<Fault> {
         self.machines.get(machine).copied().or(self.all)

@@ -1,5 +1,6 @@
-//! An operator restores, copies and wipes the files of an application, and rolls it back. No command starts on files that
-//! the newest version has superseded, unless their descent is unknown and that version gets a pin (R28).
+//! An operator restores, copies and wipes the files of an application, replaces its nodes, rolls it back, and removes its
+//! name. No command starts on files that the newest version has superseded, unless they were edited or their descent is
+//! unknown. That version then gets a safety pin (R27, R28).
 
 use std::time::Duration;
 
@@ -32,19 +33,22 @@ pub(super) fn witnessed_spec() -> Spec {
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let rng = || SplitMix::new(cluster.rng.below(u64::MAX));
     let deployment = Deployment::start_surviving(&cluster, rng())?;
-    let hands = Hands::new(&cluster, rng());
+    let hands = Hands::new(&deployment.sites, rng());
     let script = async {
         fail_the_first_save(&cluster, &deployment).await?;
-        for _ in 0..ROUNDS {
+        let removal = cluster.rng.index(ROUNDS);
+        for round in 0..ROUNDS {
+            if round == removal {
+                remove_name(&deployment, &hands).await?;
+            }
             play_round(&cluster, &deployment, &hands).await?;
         }
         deployment.end().await?;
         deployment.check_end()
     };
-    let any_site = deployment.sites.first().context("there is no agent")?;
     tokio::select! {
         biased;
-        wrong = hands.check_continuously(any_site) => wrong,
+        wrong = deployment.check_descent() => wrong,
         result = deployment.watch(script) => result,
     }
 }
@@ -66,6 +70,18 @@ async fn fail_the_first_save(cluster: &Cluster, deployment: &Deployment) -> anyh
     Ok(())
 }
 
+/// The name is removed while the agents are stopped. No standby's copy may become its first version again.
+async fn remove_name(deployment: &Deployment, hands: &Hands<'_>) -> anyhow::Result<()> {
+    if let Some(last) = hands.remove_name().await? {
+        deployment.until_recovered().await?;
+        let (_, steps) = deployment.running().context("the application runs nowhere")?;
+        ensure!(steps.starts_with(&last), "R28: after the removal of its name, the application runs on older files");
+        hands.shut_down().await?;
+    }
+    hands.boot(|_| true).await;
+    deployment.until_recovered().await
+}
+
 async fn play_round(cluster: &Cluster, deployment: &Deployment, hands: &Hands<'_>) -> anyhow::Result<()> {
     let rng = &cluster.rng;
     let delay = || sleep(Duration::from_millis(rng.below(DELAY_MS_MAX)));
@@ -81,5 +97,6 @@ async fn play_round(cluster: &Cluster, deployment: &Deployment, hands: &Hands<'_
     // Some backups are taken during a start.
     delay().await;
     hands.back_up(site);
+    cluster.ready().await?;
     deployment.until_recovered().await
 }

@@ -2,14 +2,11 @@
 //! byte.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use cairn_client_protocol::api::{Error, SaveRequest, Saved};
-use cairn_node::global::history::HistoryHost;
 use cairn_node::support::limits::Limits;
-use cairn_node_history::format::secrets::Secrets;
 use cairn_node_history::{Choice, History, Restore};
 use cairn_store::archive::history::Layout;
 use cairn_store::digest::Digest;
@@ -17,11 +14,8 @@ use cairn_store::segment::{Ack, Version};
 use tokio::time::sleep;
 
 use super::tier::{newest, until_reached};
-use crate::clock::SimClock;
 use crate::cluster::Cluster;
 use crate::objects::Fault;
-use crate::rng::SplitMix;
-use crate::spawn::SimSpawn;
 use crate::world::{Spec, Tiered};
 
 pub(super) const NAME: &str = "app/db";
@@ -99,12 +93,5 @@ async fn until_uploaded(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 pub(super) fn open_history(cluster: &Cluster) -> anyhow::Result<History> {
-    let rng = || SplitMix::new(cluster.rng.below(u64::MAX));
-    let host = HistoryHost {
-        objects: Arc::new(cluster.objects.open("reader")),
-        clock: Arc::new(SimClock::new(Default::default())),
-        rng: Arc::new(rng()),
-        spawn: Arc::new(SimSpawn::new(rng(), Default::default())),
-    };
-    Ok(History::new(Arc::new(host), Secrets::UNENCRYPTED, &NAME.parse()?))
+    Ok(cluster.objects.history(&NAME.parse()?, &cluster.rng))
 }

@@ -33,7 +33,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most join attempts. Together they outlast any fault.
 const JOINS_MAX: u32 = 60;
 /// Lease of an embedded node on its heads.
-const HEAD_LEASE: Duration = Duration::from_secs(3);
+pub const HEAD_LEASE: Duration = Duration::from_secs(3);
 
 /// Runs the node until the machine loses power. `seeds` are the addresses through which it can join. If the node
 /// stops on its own, this only records the reason, and the world decides what happens next.
@@ -79,7 +79,7 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
         disk: machine.disk.boot(),
         catalogue: Arc::new(MemCatalogue::default()),
         objects: machine.has_tier().then(|| Arc::new(objects.open(name)) as Arc<dyn Objects>),
-        boot_id: None,
+        boot_id: machine.is_embedded.then(|| machine.boot_id()),
     };
     let log = MemLog::open(machine.log.clone(), &env, SplitMix::of(seed, &format!("log of {name}"), boot));
     let profile = machine.profile()?;
@@ -91,7 +91,7 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
             .objects
             .clone()
             .filter(|_| spec.limits.layout.has_histories())
-            .map(|it| history_setup(machine, it)),
+            .map(|it| history_setup(machine, spec, it)),
         profile,
         limits: spec.limits,
         raft: spec.raft,
@@ -107,13 +107,13 @@ async fn run(machine: &Rc<Machine>, spec: &Spec, seed: u64, seeds: &[String], ob
     Ok(node.run().await?)
 }
 
-fn history_setup(machine: &Machine, objects: Arc<dyn Objects>) -> HistorySetup {
+fn history_setup(machine: &Machine, spec: &Spec, objects: Arc<dyn Objects>) -> HistorySetup {
     let every = Duration::from_millis(500);
     HistorySetup {
         objects,
         secrets: Secrets::UNENCRYPTED,
         role: if machine.is_embedded {
-            HistoryRole::Embedded { lease: HEAD_LEASE, is_fenced: false }
+            HistoryRole::Embedded { lease: HEAD_LEASE, is_fenced: spec.are_rivals_fenced }
         } else {
             HistoryRole::Member
         },

@@ -14,6 +14,8 @@ pub enum Action {
     Start(Vec<String>),
     /// Kills the nodes' processes. The machines and their applications keep running.
     Kill(Vec<String>),
+    /// Starts a killed node again, unless its machine has lost its power meanwhile.
+    Respawn(String),
     /// Replaces the disks of a machine that is off with empty ones.
     Wipe(String),
     /// Makes a machine that is off and has empty disks create a cluster at its next start.

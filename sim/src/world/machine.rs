@@ -76,6 +76,7 @@ pub struct Machine {
     /// The key with which the node joins.
     invitation: RefCell<Option<Key>>,
     boots: Cell<u64>,
+    power_cuts: Cell<u64>,
     on: Cell<bool>,
     lost: Cell<bool>,
     stopped: RefCell<Option<Result<String, String>>>,
@@ -127,6 +128,7 @@ impl Machine {
             supports: Cell::new(spec.supports),
             invitation: RefCell::new(spec.closed.then(|| shared_invitation(seed))),
             boots: Cell::new(0),
+            power_cuts: Cell::new(0),
             on: Cell::new(true),
             lost: Cell::new(false),
             stopped: RefCell::default(),
@@ -338,6 +340,11 @@ impl Machine {
         self.boots.get()
     }
 
+    /// Returns the kernel's id, which outlasts a restart of the node.
+    pub(super) fn boot_id(&self) -> Uuid {
+        random_uuid(&SplitMix::of(self.seed, "kernel", self.power_cuts.get()))
+    }
+
     /// Whether the power failed in the middle of a write.
     pub fn is_dead(&self) -> bool {
         self.disk.failed() == Some(Failure::PowerOff)
@@ -429,6 +436,7 @@ impl Machine {
     /// Cuts the power.
     pub(super) fn crash(&self, power: &SplitMix) {
         self.on.set(false);
+        self.power_cuts.set(self.power_cuts.get() + 1);
         self.failures.set(self.failures());
         for Loss { lost, torn } in [self.disk.crash(power), self.log.crash(power)] {
             let sum = self.losses.get();

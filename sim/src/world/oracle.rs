@@ -359,6 +359,7 @@ fn difference(one: &State, other: &State) -> String {
         };
     }
     first!(members down removed segments leases archives attributes tiers names epochs gone answers usage open);
+    first!(safety_pins);
     if one.access != other.access {
         return format!("access: {:?} and {:?}", one.access, other.access);
     }
