@@ -43,7 +43,7 @@ use super::mark_file::MarkFile;
 use super::note::Notes;
 use super::peers::Peers;
 use super::staging::StagingArea;
-use super::state::{StatePath, backdated};
+use super::state::StatePath;
 use super::status::StatusReporter;
 use super::volatile::VolatileMarker;
 use super::workload::{Launch, Workload};
@@ -152,7 +152,6 @@ pub async fn run_agent(
         method,
         log_thread: Cell::default(),
         mark: MarkFile::new(&state),
-        marked_at: backdated::marked_at(&state).into(),
         peers,
         volatile: VolatileMarker::new(&state),
         damage,
@@ -200,8 +199,6 @@ struct LinuxHost<'a, W> {
     /// `None` while it works, and before the first commit log.
     log_thread: Cell<Option<LogThread>>,
     mark: MarkFile,
-    /// The time of the former agent's last mark, until this agent starts a command.
-    marked_at: Cell<Option<backdated::FileTime>>,
     peers: Peers,
     volatile: VolatileMarker,
     damage: Damage,

@@ -1,6 +1,6 @@
 //! The state path and the mark next to it.
 
-pub(crate) mod backdated;
+mod backdated;
 mod fingerprint;
 mod selected;
 
@@ -31,6 +31,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
 use super::anchor::Anchor;
+use backdated::FormerMark;
 
 /// The fingerprint of a state that cannot be read. Its save will report the error.
 pub(crate) const UNREADABLE: Print = Print { file: 0, content: 0, sure: false };
@@ -44,6 +45,7 @@ pub struct StatePath {
     /// The entries of a directory that belong to the state.
     selection: Selection,
     anchor: Anchor,
+    former_mark: FormerMark,
 }
 
 impl StatePath {
@@ -104,7 +106,12 @@ impl StatePath {
             }
             Err(error) => return Err(failed("use", &path, &error, "choose another path")),
         }
-        Ok(Self { path, is_folder, selection: Selection::default(), anchor: Anchor::default() })
+        Ok(Self::new(path, is_folder))
+    }
+
+    fn new(path: PathBuf, is_folder: bool) -> Self {
+        let former_mark = FormerMark::of(&path);
+        Self { path, is_folder, selection: Selection::default(), anchor: Anchor::default(), former_mark }
     }
 
     /// Creates the missing directory, if the path was given with a trailing slash.
@@ -228,6 +235,17 @@ impl StatePath {
     pub async fn is_as_loaded(&self) -> bool {
         let path = self.path.clone();
         tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
+    }
+
+    /// Returns whether a file was [`backdated`] before the first command's start.
+    pub(crate) async fn has_backdated_file(&self) -> bool {
+        let Self { path, selection, former_mark, .. } = self.clone();
+        tokio::task::spawn_blocking(move || former_mark.has_backdated_file(&path, &selection)).await.unwrap_or(true)
+    }
+
+    /// Records that a command starts on the files.
+    pub(crate) fn set_used(&self) {
+        self.former_mark.forget();
     }
 
     /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.
@@ -363,13 +381,7 @@ pub fn accept_as_first(path: &Path) -> Result<bool, FileFault> {
     let Some(mut mark) = read_mark_of(path) else { return Ok(false) };
     let has_had_version = mark.ancestry.as_mut().is_some_and(|ancestry| ancestry.forget_base());
     if has_had_version {
-        let state = StatePath {
-            path: path.into(),
-            is_folder: false,
-            selection: Selection::default(),
-            anchor: Anchor::default(),
-        };
-        state.write_mark(&mark)?;
+        StatePath::new(path.into(), false).write_mark(&mark)?;
     }
     Ok(has_had_version)
 }

@@ -69,13 +69,15 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
     let is_as_loaded = copy.is_some_and(|copy| !is_identified(copy)) && (is_untouched || host.is_as_loaded().await);
     // Any other mark has a fingerprint, which shows each change.
     let is_unsaved = mark.as_ref().is_some_and(|mark| mark.held != Held::Copy && mark.left.is_none());
+    let is_volatile = host.is_volatile();
+    let may_continue = !is_volatile && seen.is_some_and(|seen| seen.ours || seen.owner.is_none());
     Some(Files {
         print,
         digest,
         directory: host.directory_id(),
         is_bare: host.is_bare(),
-        has_backdated_file: is_unsaved && host.has_backdated_file().await,
-        is_volatile: host.is_volatile(),
+        has_backdated_file: is_unsaved && may_continue && host.has_backdated_file().await,
+        is_volatile,
         is_as_loaded,
     })
 }

@@ -18,7 +18,6 @@ use rustix::fs::{Dir, DirEntry};
 use super::LinuxHost;
 use crate::capture::side_file;
 use crate::nested::check_replaceable;
-use crate::state::backdated;
 use crate::workload::Workload;
 
 impl<W: Workload> StateFiles for LinuxHost<'_, W> {
@@ -55,9 +54,7 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
     }
 
     async fn has_backdated_file(&self) -> bool {
-        let Some(marked_at) = self.marked_at.get() else { return false };
-        let state = self.state.clone();
-        tokio::task::spawn_blocking(move || backdated::exists(&state, marked_at)).await.unwrap_or(true)
+        self.state.has_backdated_file().await
     }
 
     async fn print(&self) -> Option<Print> {
