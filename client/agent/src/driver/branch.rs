@@ -73,8 +73,11 @@ pub(super) fn on_load<H: Host>(agent: &Agent<'_, H>, head: &Head) {
 }
 
 /// Begins the branch of an older version, to which the agent has gone back. It supersedes the abandoned versions.
-pub(super) fn on_going_back<H: Host>(agent: &Agent<'_, H>) {
+pub(super) fn on_going_back<H: Host>(agent: &Agent<'_, H>, abandons_versions: bool) {
     agent.branch.change(|ancestry| {
+        if abandons_versions {
+            ancestry.set_changed();
+        }
         ancestry.fork(new_id(agent));
         ancestry.outline = outline(agent.host);
     });

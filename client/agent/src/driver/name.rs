@@ -107,7 +107,9 @@ impl<'a, H: Host> Follower<'a, H> {
                     branch::on_load(self.agent, &Head { version, digest, ..newest });
                 }
             }
-            Event::WentBack(Some(_)) => branch::on_going_back(self.agent),
+            Event::WentBack(Some((version, _))) => {
+                branch::on_going_back(self.agent, head_of(&standby).is_none_or(|head| version < head.version));
+            }
             _ => {}
         }
     }
