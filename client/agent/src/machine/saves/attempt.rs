@@ -352,7 +352,7 @@ impl Saves {
             self.mark(context, Held::Running);
         }
         self.is_snapshot = attempt.is_snapshot(context);
-        if attempt.look.sound && !self.is_snapshot {
+        if attempt.look.sound && !attempt.goal.is_live() {
             // The version supersedes the files of an earlier crash.
             self.doubtful = None;
         }
