@@ -132,7 +132,7 @@ impl Machine {
             size: self.bytes.len() as u64,
             cause: Cause::Shrunk,
         };
-        block_on(self.writer.update_safety_pins(Some(note), |_| true)).unwrap();
+        block_on(self.writer.update_safety_pins(Some(note), |_| true, |_| false)).unwrap();
         self.bytes.truncate(size);
         self.save();
     }

@@ -18,11 +18,14 @@ impl Writer {
     /// Pins the newest version for `new`, and ends the safety pins that `lasts` rejects or that `new` displaces. The
     /// caller must not append meanwhile. Sends no request unless something changes, or the notes are still unknown.
     ///
+    /// A pin that `is_ending` lasts only until the next upload, and does not count towards the limit.
+    ///
     /// Only the newest version can be pinned, because a sweep may be deleting any other.
     pub async fn update_safety_pins(
         &self,
         new: Option<SafetyNote>,
         lasts: impl Fn(&SafetyNote) -> bool,
+        is_ending: impl Fn(&SafetyNote) -> bool,
     ) -> Result<(), Error> {
         let mut known = self.safety_notes.lock().await;
         // The notes are listed again after a failure, which may have left the head unwritten.
@@ -37,10 +40,12 @@ impl Writer {
             None => self.history.safety_notes().await?,
         };
         let lasting = stored.iter().filter(|note| pins.contains(&note.version) && lasts(note));
-        let mut wanted: Vec<SafetyNote> = lasting.copied().chain(new).collect();
+        let (ending, mut wanted): (Vec<SafetyNote>, Vec<_>) = lasting.copied().chain(new).partition(is_ending);
         while let Some(surplus) = displaced_among(&wanted) {
             wanted.retain(|note| note.version != surplus);
         }
+        wanted.extend(ending);
+        wanted.sort_unstable();
 
         for note in wanted.iter().filter(|note| !stored.contains(note)) {
             self.history.write_safety_note(*note).await?;

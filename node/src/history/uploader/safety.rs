@@ -68,8 +68,9 @@ impl Uploader {
         let is_current = writer.newest() >= segment.head;
         // This node may not have applied the commit that has put another node's pin into effect.
         let has_ended = |note: &SafetyNote| {
-            is_current && note.generation == generation && note.version < segment.head && own(note.version).is_none()
+            note.generation == generation && note.version < segment.head && own(note.version).is_none()
         };
-        self.check(writer.update_safety_pins(new, |note| !note.has_expired(now) && !has_ended(note)).await)
+        let lasts = |note: &SafetyNote| !(note.has_expired(now) || is_current && has_ended(note));
+        self.check(writer.update_safety_pins(new, lasts, has_ended).await)
     }
 }
