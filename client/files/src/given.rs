@@ -67,7 +67,7 @@ impl Given {
         Ok(Self { path, kind, stamp, changed_at })
     }
 
-    /// Checks that nothing has changed since the inspection. Blocks, and first waits if the files were new then.
+    /// Checks that nothing has changed since the inspection. Blocks. First waits 1 s if a file changed in the last 2 s.
     pub fn check_unchanged(&self) -> Result<(), Fault> {
         // The time of the change was rounded down.
         let quiet_at = Duration::from_secs(u64::try_from(self.changed_at).unwrap_or(0) + 1) + QUIET;

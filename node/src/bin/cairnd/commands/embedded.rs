@@ -81,8 +81,7 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         }
     }
     bind_to_store(dir, place)?;
-    let remedy = format!("stop the release that has used it with exit 0, and then remove {}", dir.display());
-    if identity(dir).map_err(|failure| failure.hint(remedy))?.is_none() {
+    if identity(dir)?.is_none() {
         init::found(&config, None)?;
     }
     open_folder(dir, &config)?;
