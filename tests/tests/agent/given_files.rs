@@ -84,7 +84,7 @@ fn path_that_is_missing_empty_of_the_other_kind_or_being_written_changes_nothing
         let giving = scope.spawn(|| give(&cluster, "n1", &appended));
         while !giving.is_finished() {
             File::options().append(true).open(appended.join("data")).unwrap().write_all(b"1").unwrap();
-            thread::sleep(Duration::from_millis(400));
+            thread::sleep(Duration::from_millis(200));
         }
         giving.join().unwrap()
     });

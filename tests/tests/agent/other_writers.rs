@@ -70,7 +70,7 @@ fn idle_bystander_fails_neither_a_move_nor_a_stop() {
 #[test]
 fn bystander_that_keeps_writing_fails_a_move_while_the_command_keeps_running() {
     let cluster = CLUSTER.get();
-    for (name, interval_ms, stays_open) in [("busy", 5, true), ("slow", 400, true), ("closing", 400, false)] {
+    for (name, interval_ms, stays_open) in [("busy", 5, true), ("slow", 300, true), ("closing", 300, false)] {
         // The agent must see that the command writes its files itself, and not through a daemon.
         let script = r#"exec 3> "$CAIRN_STATE/log"; echo opened it; exec sleep 1000"#;
         let [mut owner, _standby] = start_script(&cluster, name, "pause", script);

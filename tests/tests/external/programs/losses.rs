@@ -187,6 +187,7 @@ fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usi
     let mut owner = Owner::find(&room, program);
     let mut tally = Tally::default();
     let mut chance = Chance::new(1);
+    let mut has_old_run = false;
     for (loss, returns) in LOSSES.into_iter().cycle().take(losses) {
         let begun = Instant::now();
         room.restore();
@@ -196,6 +197,7 @@ fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usi
             owner = owner.successor(&room, program, &mut tally);
         }
         let lost = owner.start.machine;
+        has_old_run |= room.old_cairn_on(lost).is_some();
         if matches!(loss, Loss::Kill) && !returns {
             room.favour_old_agent(lost);
         }
@@ -225,6 +227,8 @@ fn lose_machines(root: &Path, (name, program): (&str, &dyn Program), losses: usi
         println!("{name}: {step}: {} of {} missing ({:.1?})", tally.missing, tally.acknowledged, begun.elapsed());
     }
     assert_eq!(tally.missing, 0, "{name} has lost acknowledged records");
+    let has_old_agent = (0..room.agents.len()).any(|machine| room.old_cairn_on(machine).is_some());
+    assert!(has_old_run || tally.by_old > 0 || !has_old_agent, "the old agent has never run {name}");
 }
 
 /// One start of the program.
