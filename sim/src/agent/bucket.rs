@@ -18,7 +18,7 @@ use super::mount::Acknowledgements;
 use super::session::Session;
 use super::site::Site;
 use super::supervisor;
-use super::uploads::Uploads;
+use super::uploads::{OlderStart, Uploads};
 use crate::cluster::Cluster;
 use crate::invariants::alone;
 use crate::objects::{Fault, Store};
@@ -125,9 +125,11 @@ impl BucketDeployment {
     /// Rolls the running application back to a version that its node has.
     pub async fn roll_back(&self) {
         let Some(site) = self.running() else { return };
-        let kept = site.ledger.kept();
-        if let Some((version, _)) = kept.get(self.rng.index(kept.len())) {
-            self.uploads.allows_older.set(true);
+        let Some(state) = site.ledger.state() else { return };
+        let kept: Vec<_> = state.by_name(&self.name).into_iter().flat_map(|segment| &segment.versions).collect();
+        if let Some(&(version, record)) = kept.get(self.rng.index(kept.len())) {
+            let steps = self.sites.iter().find_map(|site| site.ledger.steps_of(record.digest));
+            self.uploads.older_starts.borrow_mut().extend(steps.map(OlderStart::From));
             let rolled_back = site.client(1, ROLLBACK_TIMEOUT).roll_back(&self.name, *version).await;
             tracing::info!(%version, ?rolled_back, "the rollback has ended");
         }
@@ -139,7 +141,7 @@ impl BucketDeployment {
         if let Some(head) = heads.get(self.rng.index(heads.len())) {
             tracing::info!("the operator puts an old head back");
             self.is_fenced.set(false);
-            self.uploads.forget_pins();
+            self.uploads.may_lack_pins.set(true);
             self.objects.put_back(HEAD, head.clone());
         }
     }
@@ -171,7 +173,8 @@ impl BucketDeployment {
         until("uploaded its writes after all faults", RECOVERY_MAX, has_recovered).await?;
         self.sites.iter().filter_map(|site| site.session.get()).for_each(|session| session.has_outage.set(false));
         self.is_fenced.set(self.sites.iter().all(|site| site.config.settings.standby));
-        self.uploads.allows_older.set(false);
+        self.uploads.older_starts.take();
+        self.uploads.may_lack_pins.set(false);
         self.heads.borrow_mut().extend(self.objects.bytes(HEAD));
         Ok(())
     }

@@ -17,6 +17,7 @@ use super::deployment::{RECOVERY_MAX, until};
 use super::home::Backup;
 use super::node_disk::{self, NodeBackup};
 use super::site::Site;
+use super::uploads::OlderStart;
 use crate::rng::SplitMix;
 
 /// Number of saves of the files from another cluster. It is above the counter of any run.
@@ -229,7 +230,9 @@ async fn crash(site: &Site) {
 /// Records that the command may start on stale files. Only the safety pin is required.
 fn allow_older_start(site: &Site) {
     site.ledger.went_back(&site.machine.name, Version::NONE);
-    site.session.get().iter().for_each(|session| session.uploads.allows_older.set(true));
+    if let Some(session) = site.session.get() {
+        session.uploads.older_starts.borrow_mut().push(OlderStart::On(site.machine.name.clone()));
+    }
 }
 
 fn with_ancestry(mut backup: Backup, ancestry: Option<Ancestry>) -> Backup {

@@ -237,6 +237,11 @@ impl Ledger {
         segment.versions.iter().map(|(version, record)| (*version, is_whole(&record.digest))).collect()
     }
 
+    /// Returns the steps of the state with this digest, if one of these agents has staged it.
+    pub(super) fn steps_of(&self, digest: Digest) -> Option<Vec<u64>> {
+        self.contents.borrow().get(&digest).map(|content| content.steps.clone())
+    }
+
     fn pinned(&self) -> Vec<Version> {
         let Some(segment) = self.segment() else { return Vec::new() };
         segment.versions.iter().filter(|(_, record)| record.pinned).map(|(version, _)| *version).collect()

@@ -1,6 +1,6 @@
 //! The steps around an agent with `--to`: take the history, follow it with the mark, watch it, and release it.
 //!
-//! `client/host/src/bucket/session.rs` sends the same requests. The node and [`Lineage`] make the decisions.
+//! `client/host/src/bucket/session.rs` takes the same steps, and also upgrades an old node. The node and [`Lineage`] make the decisions.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -22,11 +22,18 @@ pub(super) struct Uploads {
     pub(super) history: History,
     /// The steps of each version that a head has confirmed.
     versions: RefCell<Vec<(Version, Vec<u64>)>>,
-    /// Number of those, from the oldest, whose pins may have been lost with a head.
-    unpinned: Cell<usize>,
+    /// Whether the head was put back, and no writer may have restored its pins yet.
+    pub(super) may_lack_pins: Cell<bool>,
     wrong: RefCell<Vec<String>>,
-    /// Whether the operator has done something after which a command may start without the newest version.
-    pub(super) allows_older: Cell<bool>,
+    pub(super) older_starts: RefCell<Vec<OlderStart>>,
+}
+
+/// A start without the newest version, which an act of the operator allows.
+pub(super) enum OlderStart {
+    /// Any start on this machine, whose files were replaced without evidence.
+    On(String),
+    /// A start with these steps, to which the application was rolled back.
+    From(Vec<u64>),
 }
 
 impl Uploads {
@@ -35,9 +42,9 @@ impl Uploads {
             name,
             history,
             versions: RefCell::default(),
-            unpinned: Cell::default(),
+            may_lack_pins: Cell::default(),
             wrong: RefCell::default(),
-            allows_older: Cell::default(),
+            older_starts: RefCell::default(),
         }
     }
 
@@ -46,17 +53,16 @@ impl Uploads {
         self.versions.borrow().last().cloned()
     }
 
-    /// Records that the head is about to lose its pins.
-    pub(super) fn forget_pins(&self) {
-        self.unpinned.set(self.versions.borrow().len().saturating_sub(1));
-    }
-
     /// Checks that a command starts with the version `taken` or a later one.
     pub(super) fn check_start(&self, machine: &str, found: &[u64], taken: Version) {
         let versions = self.versions.borrow();
         let since = versions.iter().filter(|(version, _)| *version >= taken);
         let saved: Vec<_> = since.map(|(version, steps)| (*version, steps.as_slice())).collect();
-        if !self.allows_older.get() {
+        let is_allowed = |older: &OlderStart| match older {
+            OlderStart::On(allowed) => allowed == machine,
+            OlderStart::From(steps) => found.starts_with(steps),
+        };
+        if !self.older_starts.borrow().iter().any(is_allowed) {
             let beginning = Beginning { node: machine, found, saved: &saved, left: None };
             self.wrong.borrow_mut().extend(continued::violations(&self.name, &beginning));
         }
@@ -85,9 +91,9 @@ impl Uploads {
                 self.versions.borrow_mut().push((version, steps));
             }
         }
-        let versions = self.versions.borrow();
-        let checked = versions.get(self.unpinned.get()..).unwrap_or_default();
-        self.wrong.borrow_mut().extend(descended::violation(&self.name, checked, &head.pins));
+        if !self.may_lack_pins.get() {
+            self.wrong.borrow_mut().extend(descended::violation(&self.name, &self.versions.borrow(), &head.pins));
+        }
         Ok(())
     }
 
