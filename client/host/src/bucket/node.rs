@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::io::{self, BufRead, BufReader};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf, absolute};
@@ -19,7 +19,7 @@ use cairn_client_requests::connection::dial::KeyConnect;
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 use tempfile::TempDir;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -55,6 +55,7 @@ pub struct EmbeddedNode {
     child: RefCell<Child>,
     dir: PathBuf,
     endpoint: String,
+    _ports: [TcpSocket; 2],
     _temporary: Option<TempDir>,
 }
 
@@ -104,7 +105,8 @@ impl EmbeddedNode {
     async fn start(mut command: Command, dir: &Path, temporary: Option<TempDir>) -> Result<Self, Report> {
         let failed = || Report::io("cannot start the embedded node");
         let dir = absolute(dir).map_err(failed())?;
-        let [endpoint, data] = free_addresses().map_err(failed())?;
+        let (rpc_port, endpoint) = reserve_port().map_err(failed())?;
+        let (data_port, data) = reserve_port().map_err(failed())?;
         command.arg("--dir").arg(&dir).arg(format!("--die-with-parent={}", std::process::id()));
         command.args([format!("--set=listen.rpc={endpoint}"), format!("--set=listen.data={data}")]);
         // The node must outlast a Ctrl-C, for the last upload. The service manager watches only this process.
@@ -112,7 +114,14 @@ impl EmbeddedNode {
         let mut child = command.stdout(Stdio::piped()).spawn().map_err(failed())?;
         let output = child.stdout.take();
         command.stdout(Stdio::null());
-        let node = Self { command: command.into(), child: child.into(), dir, endpoint, _temporary: temporary };
+        let node = Self {
+            command: command.into(),
+            child: child.into(),
+            dir,
+            endpoint,
+            _ports: [rpc_port, data_port],
+            _temporary: temporary,
+        };
         let read_refusal = || serde_json::from_str::<Error>(&BufReader::new(output?).lines().next()?.ok()?).ok();
         if let Ok(Some(refusal)) = spawn_blocking(read_refusal).await {
             return Err(refusal.into());
@@ -190,8 +199,12 @@ pub fn with_hint(error: Error) -> Error {
     }
 }
 
-fn free_addresses() -> io::Result<[String; 2]> {
-    let first = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let second = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    Ok([first.local_addr()?.to_string(), second.local_addr()?.to_string()])
+/// Returns a free address, with a socket that keeps the kernel from giving its port to any other process. The node can
+/// still listen there, because that socket never does.
+fn reserve_port() -> io::Result<(TcpSocket, String)> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    let address = socket.local_addr()?.to_string();
+    Ok((socket, address))
 }
