@@ -95,6 +95,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         }
         let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
         let owner = args.owner.or_else(|| args.program.owner()).unwrap_or_default();
+        let owner = if args.program.has_containers() { owner.keeping_numbers() } else { owner };
         let program = Program {
             folder,
             stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),

@@ -108,6 +108,11 @@ impl ProgramArgs {
         containers.or(self.unit.as_ref().map(|_| Tenant::Unit)).or(self.cgroup.then_some(Tenant::Custom))
     }
 
+    /// Returns whether the flags or the command show that the application runs in containers.
+    pub fn has_containers(&self) -> bool {
+        self.tenant() == Some(Tenant::Containers) || starts_containers(&self.command)
+    }
+
     /// Returns the application's slice, if it needs one. `state` is absolute.
     pub fn slice(&self, name: &Name, state: &Path) -> Option<Slice> {
         Some(Slice::new(name, state, self.tenant()?))

@@ -158,7 +158,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
         workload: PodWorkload { pods, fences, size_limit, endpoints: &home.endpoints, plugin, head_start },
         hooks: HookCommands::default(),
         pause_max: spec.parameters.pause_max,
-        owner: Owner::default(),
+        owner: Owner::default().keeping_numbers(),
     };
     let notes = Notes::new(spec.name.clone(), globals.output);
     let mut orders = plugin.orders();

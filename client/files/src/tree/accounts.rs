@@ -35,9 +35,15 @@ pub struct Account {
 pub struct Accounts {
     names: HashMap<(Class, u32), Option<String>>,
     ids: HashMap<(Class, String), Option<u32>>,
+    keeps_numbers: bool,
 }
 
 impl Accounts {
+    /// Creates the accounts for a load. With `keeps_numbers`, [`Accounts::resolve`] ignores the saved names.
+    pub(super) fn for_load(keeps_numbers: bool) -> Self {
+        Self { keeps_numbers, ..Self::default() }
+    }
+
     /// Returns the account that has this number here.
     pub(super) fn describe(&mut self, class: Class, id: u32) -> Account {
         let name = cached(&mut self.names, (class, id), || match class {
@@ -60,7 +66,8 @@ impl Accounts {
 
     /// Returns the number that the account's name has here, or else the number that it had when it was saved.
     pub(super) fn resolve(&mut self, class: Class, account: &Account) -> u32 {
-        account.name.as_ref().and_then(|name| self.find(class, name)).unwrap_or(account.id)
+        let name = account.name.as_ref().filter(|_| !self.keeps_numbers);
+        name.and_then(|name| self.find(class, name)).unwrap_or(account.id)
     }
 }
 

@@ -76,7 +76,7 @@ impl Restorer {
         Self {
             chosen,
             is_root: geteuid().is_root(),
-            accounts: Accounts::default(),
+            accounts: Accounts::for_load(chosen.keeps_numbers),
             lost_owners: Unrestored::default(),
             lost_extended: Unrestored::default(),
             lost_group_bits: Unrestored::default(),
@@ -196,7 +196,7 @@ impl Restorer {
         }
         match chown(user.map(Uid::from_raw), group.map(Gid::from_raw)) {
             // Root may lack the privilege in a container or on NFS. Only an owner that the caller chose is required.
-            Err(error) if is_refusal(error) && self.chosen == Owner::default() => {
+            Err(error) if is_refusal(error) && !self.chosen.is_chosen() => {
                 self.lost_owners.add(path, error.into());
                 Ok(())
             }

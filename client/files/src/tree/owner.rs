@@ -20,12 +20,25 @@ use super::accounts::{Accounts, Class, NO_ID};
 pub struct Owner {
     pub(super) user: Option<u32>,
     pub(super) group: Option<u32>,
+    /// Whether saved accounts keep their numbers, even if their names have other numbers here.
+    pub(super) keeps_numbers: bool,
 }
 
 impl Owner {
+    /// Returns this choice for the files of a container, to which the names of a host's accounts mean nothing.
+    #[must_use]
+    pub fn keeping_numbers(self) -> Self {
+        Self { keeps_numbers: true, ..self }
+    }
+
+    /// Returns whether a saved user or group is replaced.
+    pub fn is_chosen(self) -> bool {
+        self.user.is_some() || self.group.is_some()
+    }
+
     /// Gives the directory at `path` to this owner, without its contents. Does not follow a symbolic link.
     pub fn give_folder(self, path: &Path) -> Result<(), FileFault> {
-        if self == Self::default() {
+        if !self.is_chosen() {
             return Ok(());
         }
         let flags = i32::try_from((OFlags::DIRECTORY | OFlags::NOFOLLOW).bits()).unwrap_or(0);
@@ -64,7 +77,7 @@ impl FromStr for Owner {
         };
         let user = user.map(|name| id(Class::User, "user", name)).transpose()?;
         let group = group.map(|name| id(Class::Group, "group", name)).transpose()?;
-        Self { user, group }.check_allowed()
+        Self { user, group, keeps_numbers: false }.check_allowed()
     }
 }
 
@@ -75,11 +88,12 @@ mod tests {
     #[test]
     fn owner_is_parsed_from_names_and_numbers() {
         let (user, group) = (geteuid().as_raw(), getegid().as_raw());
-        assert_eq!(format!("{user}").parse(), Ok(Owner { user: Some(user), group: None }));
-        assert_eq!(format!(":{group}").parse(), Ok(Owner { user: None, group: Some(group) }));
-        assert_eq!(format!("{user}:{group}").parse(), Ok(Owner { user: Some(user), group: Some(group) }));
+        let owner = |user, group| Ok(Owner { user, group, keeps_numbers: false });
+        assert_eq!(format!("{user}").parse(), owner(Some(user), None));
+        assert_eq!(format!(":{group}").parse(), owner(None, Some(group)));
+        assert_eq!(format!("{user}:{group}").parse(), owner(Some(user), Some(group)));
         let expected = match user {
-            0 => Ok(Owner { user: Some(0), group: Some(0) }),
+            0 => owner(Some(0), Some(0)),
             _ => Err("only root can give files to another user".to_owned()),
         };
         assert_eq!("root:root".parse(), expected);

@@ -41,7 +41,7 @@ impl Permissions {
         let failed = |error| FileFault::new("set the attributes of", path, &error);
         let attributes = match &self.file {
             Some(saved) => saved.clone(),
-            None if self.owner == Owner::default() => return Ok(()),
+            None if !self.owner.is_chosen() => return Ok(()),
             None => Attributes { mode: file.metadata().map_err(failed)?.mode(), ..Attributes::private() },
         };
         let mut restorer = Restorer::new(self.owner);

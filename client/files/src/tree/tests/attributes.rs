@@ -160,6 +160,22 @@ fn owners_round_trip_unless_the_caller_chooses_one() {
 }
 
 #[test]
+fn files_of_a_container_keep_the_saved_number() {
+    if !is_root() || !has_attributes() {
+        return;
+    }
+    let root = |id| Account { id, name: Some("root".into()) };
+    let mut list = extended(&[(ACCESS, &acl(4003, 6))]);
+    list.names.insert((Class::User, 4003), "root".into());
+    let saved = Attributes { mode: 0o660, owner: Some((root(4001), root(4002))), extended: list };
+    let world = World::new();
+    let path = world.dir.path().join("file");
+    let file = File::create(&path).unwrap();
+    Restorer::new(Owner::default().keeping_numbers()).apply(&file, &path, &saved).unwrap();
+    assert_eq!((owner_of(&path), get(&path, ACCESS)), ((4001, 4002), Some(acl(4003, 6))));
+}
+
+#[test]
 fn known_name_wins_over_the_saved_number() {
     if !is_root() || !has_attributes() {
         return;
