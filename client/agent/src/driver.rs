@@ -4,6 +4,7 @@
 //! health check are pending, so a signal or the loss of the lease never waits for the cluster.
 //!
 //! - `agent`: the configuration, and the values that operations share; `slot`: a pending operation;
+//!   `watches`: the waits that last for a phase;
 //! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease; `scrub`: verifies a standby's files;
 //! - `evidence`: collects the facts for the decision at a start; `branch`: records them for the next one;
 //! - `saver`: saves the state, or a `snapshot`; `task`: moves and rollbacks that operators order;
@@ -26,14 +27,13 @@ mod slot;
 mod snapshot;
 mod task;
 mod versions;
+mod watches;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::Moment;
-use cairn_client_requests::connection::Client;
 use cairn_store::application::Report;
 use cairn_store::id::RequestId;
 use cairn_store::segment::{Epoch, Version};
@@ -51,6 +51,7 @@ use reports::Reports;
 use saver::{SaveOrder, Saver};
 use scrub::Scrubber;
 use slot::{Slot, or_pending};
+use watches::{Finding, Watches};
 
 pub use agent::{AgentConfig, REQUEST_MAX, SaveTerms};
 
@@ -78,9 +79,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
         agent: &agent,
         follower: &follower,
         saver: &saver,
-        outage: &outage,
         scrubber: &scrubber,
-        scrubbing: Slot::default(),
         reports: Reports::new(&agent),
         machine,
         asking: Slot::default(),
@@ -89,10 +88,8 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
         mount: Slot::default(),
         damage: Slot::default(),
         checking: Slot::default(),
-        tasks: Slot::default(),
+        watches: Watches::new(&agent, &outage, &scrubber),
         order: None,
-        deputy: Slot::default(),
-        replacement: Slot::default(),
         heartbeat: Slot::default(),
         is_asked_to_end: false,
         // A killed agent could not run its hook.
@@ -119,9 +116,7 @@ struct Driver<'a, H: Host> {
     agent: &'a Agent<'a, H>,
     follower: &'a Follower<'a, H>,
     saver: &'a Saver<'a, H>,
-    outage: &'a Outage<'a, H>,
     scrubber: &'a Scrubber<'a, H>,
-    scrubbing: Slot<'a, Infallible>,
     reports: Reports<'a, H>,
     machine: Machine,
     asking: Slot<'a, Claim>,
@@ -132,13 +127,9 @@ struct Driver<'a, H: Host> {
     /// The wait for a write error, during an ownership.
     damage: Slot<'a, Fault>,
     checking: Slot<'a, Event>,
-    /// The wait for an operator's order, and the id of the last one.
-    tasks: Slot<'a, (RequestId, Task)>,
+    watches: Watches<'a, H>,
+    /// The id of the last order.
     order: Option<RequestId>,
-    /// The wait for an outage of the local node.
-    deputy: Slot<'a, Client>,
-    /// A standby's wait for the loss of that node.
-    replacement: Slot<'a, ()>,
     heartbeat: Slot<'a, ()>,
     is_asked_to_end: bool,
     /// The epoch for which `--on-claim` has run, until `--on-release` has.
@@ -165,9 +156,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 }
                 self.act(action).await?;
             }
-            self.listen_for_tasks();
-            self.listen_for_replacement();
-            self.scrub_on_standby();
+            self.watches.follow(&self.machine);
             event = self.next(orders).await;
             self.is_asked_to_end |= matches!(event, Event::Order(Order::End(_)));
             if versions::lacks_room(&event) {
@@ -207,38 +196,6 @@ impl<'a, H: Host> Driver<'a, H> {
         self.saver.after_save(None).await;
         if let Some(epoch) = self.hooked.take() {
             self.agent.run_hook_or_warn(Hook::OnRelease(epoch)).await;
-        }
-    }
-
-    /// Waits for an operator's order and for an outage of the node, for as long as the machine would take a task.
-    fn listen_for_tasks(&mut self) {
-        match self.epoch().filter(|_| self.machine.takes_tasks()) {
-            Some(epoch) if self.tasks.is_empty() || self.deputy.is_empty() => {
-                self.agent.deputy.take();
-                self.tasks.begin(task::next(self.agent, epoch));
-                self.deputy.begin(self.outage.until_deputy(epoch));
-            }
-            Some(_) => {}
-            None => {
-                self.tasks.cancel();
-                self.deputy.cancel();
-            }
-        }
-    }
-
-    fn listen_for_replacement(&mut self) {
-        if !self.machine.stands_by() {
-            self.replacement.cancel();
-        } else if self.replacement.is_empty() {
-            self.replacement.begin(self.outage.until_replaced());
-        }
-    }
-
-    fn scrub_on_standby(&mut self) {
-        if !H::SCRUBS || self.machine.phase() != "standby" {
-            self.scrubbing.cancel();
-        } else if self.scrubbing.is_empty() {
-            self.scrubbing.begin(self.scrubber.run());
         }
     }
 
@@ -404,23 +361,26 @@ impl<'a, H: Host> Driver<'a, H> {
             }
             fault = self.damage.next() => Event::Damaged(fault),
             event = self.checking.next() => event,
-            (order, task) = self.tasks.next() => {
-                self.order = Some(order);
-                Event::Order(Order::Execute(task))
-            }
-            deputy = self.deputy.next() => {
-                self.agent.deputy.replace(Some(deputy));
-                self.order = None;
-                // The command cannot stop while its fsync waits for the local node.
-                self.serve_fsyncs(Commits::new(self.epoch().unwrap_or_default()));
-                Event::Order(Order::Execute(Task::Evacuate))
-            }
-            () = self.replacement.next() => Event::NodeReplaced,
+            finding = self.watches.next() => self.on_finding(finding),
             event = self.reports.serve() => event,
             () = self.heartbeat.next() => Event::Tick,
-            never = self.scrubbing.next() => match never {},
             () = or_pending(wake) => Event::Tick,
         }
+    }
+
+    fn on_finding(&mut self, finding: Finding) -> Event {
+        let (order, task) = match finding {
+            Finding::Order(order, task) => (Some(order), task),
+            Finding::Deputy(deputy) => {
+                self.agent.deputy.replace(Some(deputy));
+                // The command cannot stop while its fsync waits for the local node.
+                self.serve_fsyncs(Commits::new(self.epoch().unwrap_or_default()));
+                (None, Task::Evacuate)
+            }
+            Finding::NodeReplaced => return Event::NodeReplaced,
+        };
+        self.order = order;
+        Event::Order(Order::Execute(task))
     }
 
     /// Checks that the command has outlived a look or a cut. Its crash closes a half-written file before the guard can
