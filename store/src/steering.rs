@@ -97,6 +97,22 @@ impl Retention {
     }
 }
 
+/// New values for some rules of a [`Retention`]. `None` keeps a rule as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetentionChange {
+    /// See [`Retention::within`].
+    pub within: Option<Duration>,
+    /// See [`Retention::daily`].
+    pub daily: Option<u32>,
+}
+
+impl RetentionChange {
+    /// Returns the changed retention.
+    pub fn apply_to(self, former: Retention) -> Retention {
+        Retention { within: self.within.or(former.within), daily: self.daily.unwrap_or(former.daily), ..former }
+    }
+}
+
 /// Orders versions, given newest first, so that the first N of them are spread evenly over their time, for any N.
 ///
 /// A version ranks by the longest period of 2^k milliseconds of which it is the first. Neither new versions nor the

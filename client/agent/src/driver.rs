@@ -8,7 +8,7 @@
 //! - `name`: looks up, loads, claims and releases the name; `renewal`: renews its lease; `scrub`: verifies a standby's files;
 //! - `evidence`: collects the facts for the decision at a start; `branch`: records them for the next one;
 //! - `saver`: saves the state, or a `snapshot`; `task`: moves and rollbacks that operators order;
-//! - `versions`: pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
+//! - `versions`: retains and pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
 //! - `outage`: finds a deputy when the agent's own node cannot save, and notices its replacement.
 
@@ -37,6 +37,7 @@ use cairn_client_protocol::lease::Moment;
 use cairn_store::application::Report;
 use cairn_store::id::RequestId;
 use cairn_store::segment::{Epoch, Version};
+use cairn_store::steering::RetentionChange;
 use futures::future::LocalBoxFuture;
 use tokio::time::timeout;
 
@@ -91,6 +92,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
         watches: Watches::new(&agent, &outage, &scrubber),
         order: None,
         heartbeat: Slot::default(),
+        retention: Slot::default(),
         is_asked_to_end: false,
         // A killed agent could not run its hook.
         hooked: host.unreleased(),
@@ -131,6 +133,7 @@ struct Driver<'a, H: Host> {
     /// The id of the last order.
     order: Option<RequestId>,
     heartbeat: Slot<'a, ()>,
+    retention: Slot<'a, ()>,
     is_asked_to_end: bool,
     /// The epoch for which `--on-claim` has run, until `--on-release` has.
     hooked: Option<Epoch>,
@@ -174,8 +177,12 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.keeper = None;
                 self.agent.deputy.take();
                 self.damage.cancel();
+                self.retention.cancel();
             } else if !was_owner {
                 self.damage.begin(host.until_damaged());
+                if self.agent.config.terms.retention != RetentionChange::default() {
+                    self.retention.begin(versions::retain(self.agent));
+                }
             }
             if let Some((keeper, segment)) = self.keeper.as_ref().zip(self.machine.segment()) {
                 keeper.set_segment(segment);
@@ -364,6 +371,7 @@ impl<'a, H: Host> Driver<'a, H> {
             finding = self.watches.next() => self.on_finding(finding),
             event = self.reports.serve() => event,
             () = self.heartbeat.next() => Event::Tick,
+            () = self.retention.next() => Event::Tick,
             () = or_pending(wake) => Event::Tick,
         }
     }

@@ -55,7 +55,7 @@ pub struct RunArgs {
     pub bucket: ToArgs,
     /// Interval between saves: 100ms to 24h, or never. An unchanged state is not saved.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
-    pub(crate) every: Every,
+    pub every: Every,
     /// How to read files that the command is writing.
     #[arg(long, value_name = "MODE", value_enum, default_value_t = CaptureArg::Auto)]
     pub(crate) capture: CaptureArg,

@@ -58,6 +58,7 @@ use cairn_client_terminal::report::Report;
 use cairn_client_terminal::save_args::CopiesArgs;
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
+use cairn_store::steering::RetentionChange;
 use futures::future::LocalBoxFuture;
 use rustix::process::Signal;
 use tokio::time::Duration;
@@ -149,8 +150,8 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             waits_if_refused: std::env::var_os("NOTIFY_SOCKET").is_some(),
             ..Settings::default()
         };
-        let config =
-            AgentConfig { name: args.name, settings, lease: Some(args.lease), terms: save_terms(&args.copies) };
+        let terms = save_terms(&args.copies, args.bucket.retention_in_cluster());
+        let config = AgentConfig { name: args.name, settings, lease: Some(args.lease), terms };
         let mut application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
         let Some(store) = args.bucket.store() else {
             return run_in_cluster(globals, &config, &application, &state, &mut signals).await;
@@ -255,9 +256,9 @@ async fn run_on_node(
     }
 }
 
-fn save_terms(copies: &CopiesArgs) -> SaveTerms {
+fn save_terms(copies: &CopiesArgs, retention: RetentionChange) -> SaveTerms {
     let CopiesArgs { replicas, keep, keep_as_before, archive, .. } = *copies;
-    SaveTerms { replicas, may_degrade: !copies.is_typed, keep, keep_as_before, archive }
+    SaveTerms { replicas, may_degrade: !copies.is_typed, keep, keep_as_before, archive, retention }
 }
 
 /// Checks that a file system can be mounted over the state, so that a lack shows before the name is claimed.

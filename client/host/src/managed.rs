@@ -78,7 +78,7 @@ pub fn attend(globals: &Globals, args: AttendArgs) -> LocalBoxFuture<'_, Result<
             last_save: LAST_SAVE_MAX,
             ..Settings::default()
         };
-        let config = AgentConfig { name, settings, lease, terms: super::save_terms(&copies) };
+        let config = AgentConfig { name, settings, lease, terms: super::save_terms(&copies, Default::default()) };
         run_agent(config, <Application>::default(), (&home, state, notes), &mut control).await.map(|_| 0)
     })
 }

@@ -24,7 +24,7 @@ use cairn_store::level::Level;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
-use cairn_store::steering::{Order, OrderStep, Rule, Rules, Stage, Task, epoch_after_rollback};
+use cairn_store::steering::{Order, OrderStep, RetentionChange, Rule, Rules, Stage, Task, epoch_after_rollback};
 use tokio::time::{Instant, sleep};
 
 use crate::connection::Client;
@@ -59,6 +59,20 @@ impl Client {
             steered.more_labels = page.more_labels.filter(|older| *older < next);
         }
         Ok(steered)
+    }
+
+    /// Changes some rules of a segment's retention, and keeps its others.
+    pub async fn change_retention(&self, name: &Name, change: RetentionChange) -> Result<(), Error> {
+        if change == RetentionChange::default() {
+            return Ok(());
+        }
+        let request = ShowSteering { name: name.clone(), labels_up_to: None, wait: self.wait() };
+        let before = self.send(&request).await?.rules.retention;
+        let after = change.apply_to(before);
+        if after != before {
+            self.set_rule(name, Rule::Retention(after)).await?;
+        }
+        Ok(())
     }
 
     /// Replaces one of a segment's rules, and returns all of them.

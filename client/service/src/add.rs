@@ -1,11 +1,13 @@
 //! `cairn service add`: plans the files, checks the machine, installs them, and waits for the agent.
 //!
 //! `comparison` keeps a much smaller version from replacing the local files, and `contents` measures both.
+//! `reach` describes the versions that are kept.
 
 mod bucket;
 mod comparison;
 mod contents;
 mod plan;
+mod reach;
 mod target;
 mod wait;
 
@@ -133,6 +135,9 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     // The first save of an empty state is not due yet.
     warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
     warnings.iter().for_each(|warning| output.warn(&warning.message));
+    if let Target::Cluster { client, .. } = &target {
+        reach::in_cluster(client, &plan.run).await.inspect(|reach| output.note(reach));
+    }
     output.print(&Added { node: Some(node), owner, ..added })
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_node_history::format::head::Hold;
 use cairn_node_history::format::secrets::Secrets;
-use cairn_store::steering::Retention;
+use cairn_store::steering::{Retention, RetentionChange};
 
 use crate::env::Objects;
 
@@ -76,12 +76,8 @@ impl HistorySetup {
     }
 
     pub(super) fn retention(&self, former: Option<Retention>) -> Retention {
-        let former = former.unwrap_or(RETENTION_DEFAULT);
-        Retention {
-            within: self.retain_within.or(former.within),
-            daily: self.retain_daily.unwrap_or(former.daily),
-            ..former
-        }
+        let change = RetentionChange { within: self.retain_within, daily: self.retain_daily };
+        change.apply_to(former.unwrap_or(RETENTION_DEFAULT))
     }
 }
 

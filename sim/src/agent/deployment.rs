@@ -344,7 +344,14 @@ pub(super) fn config(name: Name, capture: Capture, rng: &SplitMix) -> AgentConfi
     };
     // Keep at least two versions. Otherwise a save whose reply was lost could displace the last complete version.
     let (keep, replicas) = (rng.one_of([2, 2, 3]), rng.one_of([1, 2]));
-    let terms = SaveTerms { replicas, may_degrade: true, keep, keep_as_before: true, archive: None };
+    let terms = SaveTerms {
+        replicas,
+        may_degrade: true,
+        keep,
+        keep_as_before: true,
+        archive: None,
+        retention: Default::default(),
+    };
     AgentConfig { name, settings, lease: Some(seconds(5)), terms }
 }
 

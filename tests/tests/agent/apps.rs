@@ -115,3 +115,18 @@ fn move_waits_for_health_and_fails_without_it() {
         "left that node before it was healthy",
     );
 }
+
+#[test]
+fn retention_flags_of_a_save_and_an_agent_change_only_their_rules() {
+    let cluster = prepared::start(3, 0, &[]);
+    let file = cluster.scratch().join("file");
+    let versions = |name| cluster.show("n1", name)["versions"].as_array().unwrap().len();
+    for (number, flags) in ["--retain-within 1h", "", "", "--retain-daily 3"].into_iter().enumerate() {
+        fs::write(&file, number.to_string()).unwrap();
+        cairn(&cluster, "n1", format!("save saved {} {flags}", file.display()).trim()).expect(0);
+    }
+    assert_eq!(versions("saved"), 4);
+    let mut agent = start(&cluster, "n1", "run", &[&LEASE[..], &["--retain-within", "1h"]].concat(), COUNTER);
+    agent.until("saved");
+    until("the agent's name keeps many versions", || (versions("run") > 8).then_some(()));
+}

@@ -11,6 +11,7 @@ use cairn_store::archive::Policy;
 use cairn_store::digest::Digest;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
+use cairn_store::steering::RetentionChange;
 
 use super::branch::{self, Branch};
 use crate::host::{Hook, Host};
@@ -45,6 +46,8 @@ pub struct SaveTerms {
     pub keep_as_before: bool,
     /// Policy for uploads to global storage.
     pub archive: Option<Policy>,
+    /// The rules that each ownership gives the name.
+    pub retention: RetentionChange,
 }
 
 /// The consecutive saves for which the local node has had no room.

@@ -1,17 +1,24 @@
-//! The agent's requests about older versions: it pins them, reviews them, and goes back to one.
+//! The agent's requests about older versions: it retains, pins and reviews them, and goes back to one.
+
+use std::time::Duration;
 
 use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::load::LoadOptions;
 use cairn_store::application::{OwnerReport, Report};
 use cairn_store::safety::Cause;
 use cairn_store::segment::{Epoch, Version};
+use tokio::time::sleep;
 
 use super::agent::Agent;
 use super::branch;
 use super::name::output;
 use crate::host::Host;
 use crate::machine::{Event, History, Kept, Origin, Print, Topic, Unsaved};
+
+/// Delays after a failed change of the retention.
+const RETAIN_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(10));
 
 /// Fetches the name's versions and failures.
 pub(super) async fn review<H: Host>(agent: &Agent<'_, H>) -> Event {
@@ -126,4 +133,15 @@ pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, c
 pub(super) fn lacks_room(event: &Event) -> bool {
     let (Event::NotSaved(unsaved) | Event::Synced(Err(unsaved))) = event else { return false };
     matches!(unsaved, Unsaved::Failed(Fault::File(fault)) | Unsaved::NotCopied(Fault::File(fault)) if fault.is_disk_full())
+}
+
+/// Gives the name the retention of the agent's flags. Retries until the ownership ends.
+pub(super) async fn retain<H: Host>(agent: &Agent<'_, H>) {
+    let mut backoff = RETAIN_BACKOFF;
+    while let Err(error) = agent.anywhere.change_retention(agent.name(), agent.config.terms.retention).await {
+        if error.code != Code::Unavailable {
+            return tracing::warn!("cannot set the retention: {error}; run `cairn retain`");
+        }
+        sleep(backoff.next_delay()).await;
+    }
 }

@@ -12,8 +12,9 @@ use cairn_client_terminal::programs::find_cairnd;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::values::path;
 use cairn_store::segment::Kind;
+use cairn_store::steering::RetentionChange;
 
-/// The flags of `cairn run` and `cairn save` for a bucket.
+/// The flags of `cairn run` and `cairn save` for a bucket, and for the versions to keep.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ToArgs {
     /// Save to a bucket or an existing directory, without a cluster: s3://BUCKET/PREFIX, gs://…, az://… or a path
@@ -31,11 +32,11 @@ pub struct ToArgs {
     /// With --to: continue the history of a cluster that is gone.
     #[arg(long, requires = "to")]
     take_over: bool,
-    /// With --to: keep each version that is at most this much older than the newest. Default: as before, or 24h.
-    #[arg(long, requires = "to", value_name = "TIME", value_parser = duration::parse)]
+    /// Keep each version that is at most this much older than the newest. Default: as before, or 24h in a new bucket.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(super) retain_within: Option<Duration>,
-    /// With --to: also keep the last version of N days. Default: as before, or 7.
-    #[arg(long, requires = "to", value_name = "N")]
+    /// Also keep the last version of N days. Default: as before, or 7 in a new bucket.
+    #[arg(long, value_name = "N")]
     pub(super) retain_daily: Option<u32>,
     /// With --to: directory for the local copies. Default: a hidden one beside --state, or a temporary one for a save.
     #[arg(long, requires = "to", value_name = "DIR", value_parser = path())]
@@ -51,6 +52,16 @@ impl ToArgs {
     /// Returns the store, or `None` without `--to`.
     pub fn store(&self) -> Option<Store> {
         Some(Store { url: self.to.clone()?, unencrypted: self.unencrypted })
+    }
+
+    /// Returns the values of `--retain-within` and `--retain-daily`.
+    pub fn retention(&self) -> RetentionChange {
+        RetentionChange { within: self.retain_within, daily: self.retain_daily }
+    }
+
+    /// Returns that change for a name in a cluster. With `--to`, it applies to the bucket instead.
+    pub fn retention_in_cluster(&self) -> RetentionChange {
+        if self.to.is_some() { RetentionChange::default() } else { self.retention() }
     }
 
     /// Returns the data directory of an agent's node.

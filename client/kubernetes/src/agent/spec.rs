@@ -106,6 +106,7 @@ impl Spec {
             keep: keep.unwrap_or(KEEP_DEFAULT),
             keep_as_before: keep.is_none(),
             archive: None,
+            retention: Default::default(),
         };
         AgentConfig { name: self.name.clone(), settings, lease: Some(lease), terms }
     }

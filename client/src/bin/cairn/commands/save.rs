@@ -63,6 +63,7 @@ pub(crate) async fn run(
         }
         Ok(())
     };
+    let (name, retention) = (args.name.clone(), args.bucket.retention_in_cluster());
     let progress = ProgressLine::default();
     let options = SaveOptions {
         replicas: args.copies.replicas,
@@ -87,6 +88,11 @@ pub(crate) async fn run(
     if let Some(content) = args.check {
         return check::run(client, node, options, content, output).await;
     }
+    // The new rules must already protect the version that this save would displace.
+    let is_new = match client.change_retention(&name, retention).await {
+        Err(error) if error.code == Code::NotFound => true,
+        changed => changed.map(|()| false)?,
+    };
     let save = async {
         match source {
             Source::File { path, take: true } if output.is_call() => held::take(client, options, path).await,
@@ -98,6 +104,9 @@ pub(crate) async fn run(
     };
     let ((), SaveOutcome { saved, under_replicated, down, warnings, .. }) = tokio::try_join!(note, save)?;
     drop(progress);
+    if is_new && let Err(error) = client.change_retention(&name, retention).await {
+        output.warn(&format!("cannot set the retention: {error}; run `cairn retain`"));
+    }
     for warning in warnings {
         output.warn(&warning);
     }
