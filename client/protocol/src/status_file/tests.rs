@@ -1,6 +1,8 @@
+use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 
 use rustix::fs::{CWD, Mode, mkfifoat};
+use uuid::Uuid;
 
 use super::*;
 use crate::api::Code;
