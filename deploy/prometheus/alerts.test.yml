@@ -171,7 +171,7 @@ tests:
         eval_time: 5m
         exp_alerts:
           - exp_labels: { job: a, severity: warning }
-            exp_annotations: { summary: "Applications that write to a volume outside their state: 7. See `cairn apps`." }
+            exp_annotations: { summary: "Applications with a mount that is not saved: 7. See `cairn apps`." }
       - alertname: CairnAppSettingsDiffer
         eval_time: 5m
         exp_alerts:
@@ -182,3 +182,40 @@ tests:
         exp_alerts:
           - exp_labels: { job: a, severity: critical }
             exp_annotations: { summary: "Applications that continue with a single copy: 9. See `cairn apps`." }
+
+  - name: an application that does not serve, its standbys, and its starts
+    interval: 1m
+    input_series:
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="not_serving"}', values: 1x60 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="standby_not_ready"}', values: 2x60 }
+      - { series: 'cairn_apps_warnings{job="a", instance="n1", type="release_differs"}', values: 3x60 }
+      - { series: 'cairn_agent_takeovers_total{job="a", instance="n1"}', values: 0 1x60 }
+      - { series: 'cairn_agent_restarts_total{job="a", instance="n1"}', values: 4 4 5x60 }
+    alert_rule_test:
+      - alertname: CairnAppNotServing
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: a, severity: critical }
+            exp_annotations: { summary: "Applications that serve no clients: 1. See `cairn apps`." }
+      - alertname: CairnAppStandbyNotReady
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications with a standby that could not start: 2. See `cairn apps`." }
+      - alertname: CairnAppReleaseDiffers
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: { job: a, severity: warning }
+            exp_annotations: { summary: "Applications with different releases on two machines: 3. See `cairn apps`." }
+      - alertname: CairnAppTakenOver
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: a, instance: n1, severity: warning }
+            exp_annotations: { summary: "n1 has taken an application over. See `cairn apps`." }
+      - alertname: CairnAppRestarted
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: a, instance: n1, severity: warning }
+            exp_annotations: { summary: "An application on n1 was restarted. See its agent's log." }
+      - { alertname: CairnAppRestarted, eval_time: 1m, exp_alerts: [] }
+      - { alertname: CairnAppTakenOver, eval_time: 20m, exp_alerts: [] }

@@ -164,7 +164,40 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Applications that write to a volume outside their state: {{ $value }}. See `cairn apps`."
+          summary: "Applications with a mount that is not saved: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppNotServing
+        expr: max by (job) (cairn_apps_warnings{type="not_serving"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Applications that serve no clients: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppStandbyNotReady
+        expr: max by (job) (cairn_apps_warnings{type="standby_not_ready"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications with a standby that could not start: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppReleaseDiffers
+        expr: max by (job) (cairn_apps_warnings{type="release_differs"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications with different releases on two machines: {{ $value }}. See `cairn apps`."
+
+      - alert: CairnAppTakenOver
+        expr: increase(cairn_agent_takeovers_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has taken an application over. See `cairn apps`."
+
+      - alert: CairnAppRestarted
+        expr: increase(cairn_agent_restarts_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "An application on {{ $labels.instance }} was restarted. See its agent's log."
 
       - alert: CairnAppSettingsDiffer
         expr: max by (job) (cairn_apps_warnings{type="settings_differ"}) > 0

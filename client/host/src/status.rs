@@ -222,6 +222,7 @@ impl StatusWriter {
                 is_managed: command.is_managed,
                 is_exiting: command.is_exiting,
                 takeover: command.takeover,
+                starts: None,
             }),
             evidence: Evidence {
                 proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
@@ -231,6 +232,8 @@ impl StatusWriter {
                 rarely_syncs: self.sync_habit.is_rare(),
                 unsaved_volume: self.unsaved_volume_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()),
                 verification: Some(facts.verification),
+                disruption: None,
+                readiness: None,
             },
             setup: self.setup.clone(),
         }

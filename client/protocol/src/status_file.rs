@@ -26,7 +26,7 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-use crate::api::apps::{Check, Mode, Takeover, Verification};
+use crate::api::apps::{Check, Disruption, Mode, Readiness, Starts, Takeover, Verification};
 
 pub use spool::{AGENTS_MAX, StatusFile, read_all};
 
@@ -35,13 +35,15 @@ pub const FILE_BYTES: usize = 4096;
 /// Maximum length of a reason, in bytes. [`AgentStatus::encode`] truncates longer ones and [`AgentStatus::decode`]
 /// rejects them.
 pub const REASON_BYTES_MAX: usize = 1024;
-/// Length of a reason, in bytes, with which every status fits into its file.
-const SHORT_REASON_BYTES: usize = 256;
+/// Length of each text, in bytes, with which every status fits into its file.
+const SHORT_TEXT_BYTES: usize = 96;
+/// Maximum length of a release, in bytes.
+const RELEASE_BYTES_MAX: usize = 16;
 /// Maximum length of the JSON line, in bytes. The rest of the file is for the first line.
 const JSON_BYTES_MAX: usize = FILE_BYTES - 32;
 /// Maximum number of [`Setup::addresses`].
 pub const ADDRESSES_MAX: usize = 8;
-/// Maximum length of a path in [`Evidence`], in bytes.
+/// Maximum length of a path or a reason in [`Evidence`], in bytes.
 const PATH_BYTES_MAX: usize = 160;
 
 /// The error codes that are counted: those of [`Fault::code`](crate::fault::Fault::code).
@@ -100,6 +102,9 @@ pub struct Setup {
     pub allows_single_copy: bool,
     /// The checksum of the arguments of `cairn service add`, if that has installed the agent.
     pub checksum: Option<u32>,
+    /// Whether the agent has `--notify`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub notifies: bool,
 }
 
 /// The facts that show whether the application's writes are safe.
@@ -114,7 +119,7 @@ pub struct Evidence {
     pub moved_aside: Option<String>,
     /// Whether the command runs with `--sync`, and writes but hardly ever calls fsync.
     pub rarely_syncs: bool,
-    /// A volume outside the state to which a container has written.
+    /// The mounts outside the state to which containers can write.
     pub unsaved_volume: Option<String>,
     /// The verification of a standby's files. An agent before release 0.5.0 does none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,6 +127,12 @@ pub struct Evidence {
     /// The state's path, if the agent cannot use the files there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path_problem: Option<(PathProblem, String)>,
+    /// The reason why the owner serves no clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disruption: Option<Disruption>,
+    /// Whether this machine could start the application. `None` until the agent has checked that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Readiness>,
 }
 
 /// The reason why an agent cannot use the files at its path.
@@ -142,17 +153,20 @@ pub enum PathProblem {
 }
 
 impl Evidence {
-    /// Returns the evidence with paths that are short and safe to print.
-    fn printable(&self) -> Self {
-        let path = |path: &Option<String>| path.as_deref().map(|path| one_line(path, PATH_BYTES_MAX));
+    /// Returns the evidence with texts that are safe to print, and have at most `bytes_max` bytes.
+    fn printable(&self, bytes_max: usize) -> Self {
+        let short = |text: &str| one_line(text, bytes_max);
         Self {
-            bypass: path(&self.bypass),
-            moved_aside: path(&self.moved_aside),
-            unsaved_volume: path(&self.unsaved_volume),
-            path_problem: self
-                .path_problem
-                .as_ref()
-                .map(|(problem, path)| (*problem, one_line(path, PATH_BYTES_MAX))),
+            bypass: self.bypass.as_deref().map(short),
+            moved_aside: self.moved_aside.as_deref().map(short),
+            unsaved_volume: self.unsaved_volume.as_deref().map(short),
+            path_problem: self.path_problem.as_ref().map(|(problem, path)| (*problem, short(path))),
+            disruption: self.disruption.as_ref().map(|it| Disruption::new(it.kind, short(&it.reason))),
+            readiness: self.readiness.as_ref().map(|it| Readiness {
+                obstacle: it.obstacle.as_deref().map(short),
+                release: it.release.as_deref().map(|release| one_line(release, RELEASE_BYTES_MAX)),
+                ..*it
+            }),
             ..*self
         }
     }
@@ -188,6 +202,9 @@ pub struct Activity {
     /// The takeover with which this ownership has begun, if the agent stood by before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takeover: Option<Takeover>,
+    /// The agent's takeovers and restarts. An agent before release 0.5.0 counts none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starts: Option<Starts>,
 }
 
 /// The stage of an agent's life cycle.
@@ -257,11 +274,11 @@ impl AgentStatus {
     /// # Errors
     /// The status cannot be serialised.
     pub fn to_json(&self) -> io::Result<String> {
-        let json = self.to_json_with(REASON_BYTES_MAX)?;
-        if json.len() <= JSON_BYTES_MAX { Ok(json) } else { self.to_json_with(SHORT_REASON_BYTES) }
+        let json = self.to_json_with(REASON_BYTES_MAX, PATH_BYTES_MAX)?;
+        if json.len() <= JSON_BYTES_MAX { Ok(json) } else { self.to_json_with(SHORT_TEXT_BYTES, SHORT_TEXT_BYTES) }
     }
 
-    fn to_json_with(&self, reason_bytes: usize) -> io::Result<String> {
+    fn to_json_with(&self, reason_bytes: usize, path_bytes: usize) -> io::Result<String> {
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         let fields = Fields {
             name: self.name.clone(),
@@ -271,7 +288,7 @@ impl AgentStatus {
             failed_saves: self.failed_saves.clone(),
             reason: self.reason.as_deref().map(|reason| one_line(reason, reason_bytes)),
             activity: self.activity,
-            evidence: self.evidence.printable(),
+            evidence: self.evidence.printable(path_bytes),
             setup: self.setup.clone(),
         };
         Ok(serde_json::to_string(&fields)?)
@@ -335,7 +352,7 @@ impl AgentStatus {
             failed_saves,
             reason,
             activity,
-            evidence: evidence.printable(),
+            evidence: evidence.printable(PATH_BYTES_MAX),
             setup,
         })
     }

@@ -18,7 +18,8 @@ impl Client {
         let mut apps: Vec<App> = Vec::new();
         loop {
             let after = apps.last().map(|app| app.name.clone());
-            let request = ListApps { prefix: prefix.into(), after, limit: PAGE_MAX, wait: self.wait() };
+            let request =
+                ListApps { prefix: prefix.into(), after, limit: PAGE_MAX, wait: self.wait(), may_be_stale: false };
             let page = self.send(&request).await?;
             let is_last = page.apps.len() < PAGE_MAX as usize;
             apps.extend(page.apps);
@@ -57,7 +58,7 @@ impl Client {
             if app.node.as_ref() != Some(node) {
                 return Err(failed(Code::Conflict, "left that node before it was healthy"));
             }
-            if app.is_healthy() {
+            if app.is_healthy() && app.disruption.is_none() {
                 return Ok(());
             }
             if app.state == AppState::Running && app.since.is_none() {
@@ -65,6 +66,7 @@ impl Client {
             }
             if begun.elapsed() >= limit {
                 let check = app.health.map_or("", |_| ", and its health check does not pass");
+                let check = app.disruption.map_or_else(|| check.into(), |it| format!(", and {}", it.reason));
                 let limit = humantime::format_duration(limit);
                 let why = format!("is not healthy after {limit}: it is {}{check}", app.state.as_str());
                 return Err(failed(Code::Unavailable, &why));
@@ -79,9 +81,21 @@ impl Client {
         Ok(self.app(name).await?.standbys.into_iter().find(|standby| standby.node == *node))
     }
 
-    async fn app(&self, name: &Name) -> Result<App, Error> {
-        let page =
-            self.send(&ListApps { prefix: name.to_string(), after: None, limit: 1, wait: self.wait() }).await?;
+    /// Returns one application.
+    #[doc(hidden)]
+    pub async fn app(&self, name: &Name) -> Result<App, Error> {
+        self.find_app(name, false).await
+    }
+
+    /// Returns an application as the node has last seen it. That needs neither a quorum nor a reply of other nodes.
+    #[doc(hidden)]
+    pub async fn recent_app(&self, name: &Name) -> Result<App, Error> {
+        self.find_app(name, true).await
+    }
+
+    async fn find_app(&self, name: &Name, may_be_stale: bool) -> Result<App, Error> {
+        let request = ListApps { prefix: name.to_string(), after: None, limit: 1, wait: self.wait(), may_be_stale };
+        let page = self.send(&request).await?;
         let missing = || Error::new(Code::NotFound, format!("no agent runs {name}")).hint("see `cairn apps`");
         page.apps.into_iter().find(|app| app.name == *name).ok_or_else(missing)
     }

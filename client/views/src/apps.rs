@@ -54,6 +54,10 @@ struct Standby<'a> {
     version: Option<Version>,
     behind: Option<u64>,
     lag_ms: Option<u64>,
+    /// `None` if the standby has not shown whether it could start.
+    ready: Option<bool>,
+    obstacle: Option<&'a str>,
+    other_release: bool,
 }
 
 impl<'a> App<'a> {
@@ -76,7 +80,7 @@ impl<'a> App<'a> {
             failing_ms: app.failing_for.map(millis),
             maintenance: app.maintenance,
             fell_back: app.fell_back.map(|step| FellBack { from: step.from, to: step.to, at: time(step.at) }),
-            standbys: app.standbys.iter().map(Standby::new).collect(),
+            standbys: app.standbys.iter().map(|standby| Standby::new(app, standby)).collect(),
             alarms: &app.alarms,
             warnings: &app.warnings,
             mode: app.mode,
@@ -105,6 +109,7 @@ impl<'a> App<'a> {
             }
             Unproven::SurplusRecords => "a keeper of its commit log has records that no version has",
             Unproven::Unrecorded => "that node no longer has the evidence",
+            Unproven::UnsavedVolume => "a mount of its containers is not saved",
             Unproven::Other => "that node has no proof",
         });
         let loss = match (lost_ms, cause) {
@@ -142,18 +147,31 @@ impl<'a> App<'a> {
 }
 
 impl<'a> Standby<'a> {
-    fn new(standby: &'a apps::Standby) -> Self {
+    fn new(app: &apps::App, standby: &'a apps::Standby) -> Self {
         let apps::Standby { ref node, eligible, version, behind, lag, .. } = *standby;
-        Self { node, eligible, version, behind, lag_ms: lag.map(millis) }
+        Self {
+            node,
+            eligible,
+            version,
+            behind,
+            lag_ms: lag.map(millis),
+            ready: standby.readiness.as_ref().map(|readiness| readiness.obstacle.is_none()),
+            obstacle: standby.obstacle(),
+            other_release: app.has_other_release(standby),
+        }
     }
 
     fn text(&self) -> String {
-        match self.behind.zip(self.lag_ms) {
-            _ if !self.eligible => format!("{} (not ready)", self.node),
-            None => self.node.to_string(),
-            Some((0, _)) => format!("{} (current)", self.node),
-            Some((behind, lag)) => format!("{} ({behind} behind, {})", self.node, rounded(lag)),
-        }
+        let progress = match self.behind.zip(self.lag_ms) {
+            _ if !self.eligible => Some("not ready".into()),
+            _ if self.obstacle.is_some() => Some("cannot start".into()),
+            None => None,
+            Some((0, _)) => Some("current".into()),
+            Some((behind, lag)) => Some(format!("{behind} behind, {}", rounded(lag))),
+        };
+        let notes: Vec<String> =
+            progress.into_iter().chain(self.other_release.then(|| "other release".into())).collect();
+        if notes.is_empty() { self.node.to_string() } else { format!("{} ({})", self.node, notes.join(", ")) }
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_client_protocol::api::apps::Starts;
 use cairn_client_protocol::status_file::AgentStatus;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
@@ -25,6 +26,7 @@ struct StatusScan {
     statuses: Option<Statuses>,
     /// Failed saves since this node started, by error code.
     failed_saves: BTreeMap<String, u64>,
+    starts: Starts,
 }
 
 impl StatusScan {
@@ -44,6 +46,8 @@ pub struct Totals {
     pub unsaved: Duration,
     /// Failed saves since this node started, by error code. Includes agents that have exited.
     pub failed_saves: BTreeMap<String, u64>,
+    /// Takeovers and restarts since this node started. Includes agents that have exited.
+    pub starts: Starts,
 }
 
 impl Agents {
@@ -51,8 +55,14 @@ impl Agents {
     pub fn replace(&self, statuses: Statuses) {
         let mut seen = self.lock();
         // Failures found by the first read predate this process and are not counted.
-        if let Some(known) = &seen.statuses {
-            for (code, count) in new_failures(known, &statuses) {
+        if let Some(known) = seen.statuses.take() {
+            for (id, agent) in &statuses {
+                let [before, now] = [known.get(id), Some(agent)].map(|it| it.and_then(starts_of).unwrap_or_default());
+                let total = &mut seen.starts;
+                total.takeovers = total.takeovers.saturating_add(now.takeovers.saturating_sub(before.takeovers));
+                total.restarts = total.restarts.saturating_add(now.restarts.saturating_sub(before.restarts));
+            }
+            for (code, count) in new_failures(&known, &statuses) {
                 let total = seen.failed_saves.entry(code).or_default();
                 *total = total.saturating_add(count);
             }
@@ -87,12 +97,17 @@ impl Agents {
             overdue: count(agents().filter(|agent| agent.is_overdue(now)).count()),
             unsaved: agents().map(|agent| agent.unsaved_for(now)).max().unwrap_or_default(),
             failed_saves: seen.failed_saves.clone(),
+            starts: seen.starts,
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, StatusScan> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn starts_of(agent: &AgentStatus) -> Option<Starts> {
+    agent.activity?.starts
 }
 
 /// Returns the number of saves that failed between `before` and `now`, by error code.
@@ -147,6 +162,20 @@ mod tests {
             (agents.to_json(|_| {}).len(), agents.runs(&name), agents.totals(WallTime(0)).running),
             (1, false, 0)
         );
+    }
+
+    #[test]
+    fn starts_are_counted_once_and_outlive_their_agent() {
+        let agents = Agents::default();
+        let of = |takeovers, restarts| {
+            let starts = Some(Starts { takeovers, restarts });
+            let activity = cairn_client_protocol::status_file::Activity { starts, ..Default::default() };
+            statuses([AgentStatus { activity: Some(activity), ..agent("a", None, &[]) }])
+        };
+        for scan in [of(5, 5), of(6, 5), of(6, 7), statuses([]), of(1, 0)] {
+            agents.replace(scan);
+        }
+        assert_eq!(agents.totals(WallTime(0)).starts, Starts { takeovers: 2, restarts: 2 });
     }
 
     #[test]

@@ -60,6 +60,8 @@ pub(crate) struct Gaps {
     pub(crate) command: Option<Duration>,
     pub(crate) standby: Option<Duration>,
     pub(crate) version: Option<Duration>,
+    /// The report of an owner that is up.
+    pub(crate) report: Option<Duration>,
 }
 
 /// A validated [`MemberStatus`].

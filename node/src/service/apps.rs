@@ -49,8 +49,12 @@ impl Service {
         request: ListApps,
         is_visible: fn(&Self, &Name) -> bool,
     ) -> Result<Apps, Error> {
-        self.core.cluster.read(self.deadline(request.wait)).await?;
-        let assessment = assess(&self.core, true).await;
+        let assessment = if request.may_be_stale {
+            last(&self.core)
+        } else {
+            self.core.cluster.read(self.deadline(request.wait)).await?;
+            assess(&self.core, true).await
+        };
         let service = self.clone();
         self.blocking(move || {
             let is_listed = |name: &Name| {
@@ -85,11 +89,10 @@ pub(super) fn select(core: &Core, assessment: &Assessment, is_listed: impl Fn(&N
 
 /// Asks the members for their status, and judges the applications. `has_quorum`: this node's state is up to date.
 pub(super) async fn assess(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment> {
-    let last = || core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner);
     let compute = async {
         let asked = core.env.clock.now();
         let statuses = gather(core).await;
-        let before = last().clone();
+        let before = last(core);
         let node = core.clone();
         let judged = core.env.blocking(move || {
             let state = node.now().state;
@@ -102,16 +105,20 @@ pub(super) async fn assess(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment
         });
         // The work fails only while the node stops.
         if let Ok(assessment) = judged.await {
-            *last() = assessment;
+            *core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner) = assessment;
         }
-        last().clone()
+        last(core)
     };
     core.assessments.running.get(compute).await
 }
 
+fn last(core: &Core) -> Arc<Assessment> {
+    core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
 /// Returns an assessment for a scrape. All nodes are scraped, so fresh ones would cost the square of the cluster's size.
 pub(super) async fn recent(core: &Arc<Core>, has_quorum: bool) -> Arc<Assessment> {
-    let last = core.assessments.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let last = last(core);
     let state = core.now().state;
     if state.down.keys().eq(&last.down) && is_recent(&last, has_quorum, state.members.len(), core.env.clock.now()) {
         last

@@ -72,6 +72,9 @@ pub struct Situation {
     pub proven: Option<Version>,
     /// Whether a standby would take over if the name were released.
     pub has_standby: bool,
+    /// Whether there are such standbys, and the application has served no clients on any of them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_last_resort: bool,
     /// A standby's node that would accept a save. `None` while the owner is up.
     pub deputy: Option<Deputy>,
     /// The versions to which no agent may go back, because of safety pins.

@@ -1,5 +1,7 @@
 //! The request for the applications: the names that failover agents run.
 
+mod serving;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -10,6 +12,8 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
+
+pub use serving::{Disruption, DisruptionKind, Readiness, Starts};
 
 /// Time for which a command without a health check must run before it counts as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -25,6 +29,9 @@ pub struct ListApps {
     pub limit: u32,
     /// Longest time to wait for a quorum.
     pub wait: Duration,
+    /// Reply at once from the node's last periodic check. A node before release 0.5.0 ignores this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_stale: bool,
 }
 
 /// The reply to [`ListApps`].
@@ -95,6 +102,15 @@ pub struct App {
     /// The node whose files a name without a version waits for, while no agent runs there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_node: Option<NodeName>,
+    /// The reason why the owner serves no clients, if it knows of one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disruption: Option<Disruption>,
+    /// The [`Readiness::release`] of the owner, or of the last one that has reported any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    /// The node whose agent passes alarms to its `--notify` command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notifier: Option<NodeName>,
 }
 
 /// A change of the owner, as the new owner's agent has measured it.
@@ -121,6 +137,8 @@ pub enum Unproven {
     SurplusRecords,
     /// The owner's node has no record of the takeover, for example after its restart.
     Unrecorded,
+    /// A container can write to a mount outside the state. This reason holds without `--sync` too.
+    UnsavedVolume,
     /// A reason of a later release.
     #[serde(other)]
     Other,
@@ -180,6 +198,12 @@ impl App {
     /// Returns a key that sorts applications with alarms first, and those with warnings next.
     pub fn urgency(&self) -> impl Ord + use<> {
         (self.alarms.is_empty(), self.warnings.is_empty())
+    }
+
+    /// Returns whether a standby is known to have another release than the owner.
+    pub fn has_other_release(&self, standby: &Standby) -> bool {
+        let theirs = standby.readiness.as_ref().and_then(|readiness| readiness.release.as_ref());
+        theirs.zip(self.release.as_ref()).is_some_and(|(theirs, own)| theirs != own)
     }
 
     /// Returns whether the command runs and passes its health check or, without one, has run for 5 s.
@@ -264,6 +288,21 @@ pub struct Standby {
     /// The verification of its files for moves. `None` if the agent or its node is older than release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<Verification>,
+    /// The evidence that it could start. `None` under a cluster manager, and before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Readiness>,
+}
+
+impl Standby {
+    /// Returns the reason why it could not start the application, if it knows of one.
+    pub fn obstacle(&self) -> Option<&str> {
+        self.readiness.as_ref()?.obstacle.as_deref()
+    }
+
+    /// See [`Readiness::has_given_up`].
+    pub fn has_given_up(&self) -> bool {
+        self.readiness.as_ref().is_some_and(|readiness| readiness.has_given_up)
+    }
 }
 
 /// A standby's verification of its files, for the last move to its node.
@@ -328,7 +367,7 @@ impl AlarmKind {
     }
 }
 
-/// A reason why an application's writes are less safe than they seem.
+/// A reason why an application or its writes are less safe than they seem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
     /// The kind of risk.
@@ -356,7 +395,7 @@ pub enum WarningKind {
     RarelySyncs,
     /// There is a standby, and an agent starts containers that it cannot stop.
     Unfenced,
-    /// A container writes to a volume outside the state.
+    /// A container can write to a mount outside the state.
     UnsavedVolume,
     /// The service was added with different settings on two machines.
     SettingsDiffer,
@@ -370,6 +409,12 @@ pub enum WarningKind {
     CoveredPath,
     /// A machine has files that were never saved, or on which its agent refuses to start.
     UnusedFiles,
+    /// The owner serves no clients, or this node cannot find out whether it does.
+    NotServing,
+    /// A standby lacks the program, an image or a link.
+    StandbyNotReady,
+    /// A standby has another program or other images than the owner.
+    ReleaseDiffers,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -377,14 +422,17 @@ pub enum WarningKind {
 
 impl WarningKind {
     /// The kinds that this release raises, the most urgent first.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::SurplusRecords,
         Self::CoveredPath,
         Self::Bypass,
         Self::Unfenced,
+        Self::NotServing,
         Self::SingleCopy,
         Self::NoVersion,
         Self::UnsavedVolume,
+        Self::StandbyNotReady,
+        Self::ReleaseDiffers,
         Self::UnusedFiles,
         Self::MovedAside,
         Self::ChangedFiles,
@@ -409,6 +457,9 @@ impl WarningKind {
             Self::UnsavedVolume => "unsaved_volume",
             Self::SettingsDiffer => "settings_differ",
             Self::SurplusRecords => "surplus_records",
+            Self::NotServing => "not_serving",
+            Self::StandbyNotReady => "standby_not_ready",
+            Self::ReleaseDiffers => "release_differs",
             Self::Other => "other",
         }
     }

@@ -88,6 +88,13 @@ fn the_largest_status_fits_and_its_paths_are_printable() {
             started_at: Some(time),
             pause_ms: Some(u64::MAX),
             received: Some(version),
+            takeover: Some(Takeover {
+                cause: crate::api::apps::TakeoverCause::Release,
+                length_ms: u64::MAX,
+                lost_ms: Some(u64::MAX),
+                unproven: Some(crate::api::apps::Unproven::RestartedKeepers),
+            }),
+            starts: Some(Starts { takeovers: u64::MAX, restarts: u64::MAX }),
             ..Activity::default()
         }),
         evidence: Evidence {
@@ -97,17 +104,20 @@ fn the_largest_status_fits_and_its_paths_are_printable() {
             rarely_syncs: false,
             verification: Some(Verification { order: Some(cairn_store::id::RequestId(Uuid::max())), is_done: false }),
             unsaved_volume: text.clone(),
+            disruption: text.clone().map(|text| Disruption::new(crate::api::apps::DisruptionKind::NotReady, text)),
+            readiness: Some(Readiness { obstacle: text.clone(), release: text.clone(), has_given_up: false }),
             path_problem: text.map(|path| (PathProblem::OtherCluster, path)),
         },
         setup: Setup {
             addresses: vec![[255_u8; 16].into(); ADDRESSES_MAX],
             checksum: Some(u32::MAX),
+            notifies: true,
             ..Setup::default()
         },
         ..status(Some(u64::MAX), Some(u64::MAX))
     };
     let read = AgentStatus::decode(&written.encode().unwrap()).unwrap();
-    assert_eq!(read.evidence.bypass, Some(format!(" {}", "\"".repeat(PATH_BYTES_MAX - 1))));
+    assert_eq!(read.evidence.bypass, Some(format!(" {}", "\"".repeat(SHORT_TEXT_BYTES - 1))));
 }
 
 /// Returns a status file with this JSON and a valid checksum.

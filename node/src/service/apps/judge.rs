@@ -16,11 +16,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client_protocol::api::apps::{Alarm, AlarmKind, App, AppState, Exposure, Standby};
+use cairn_client_protocol::api::apps::{Alarm, AlarmKind, App, AppState, Exposure, Standby, Takeover, Unproven};
 use cairn_client_protocol::status_file::{AgentStatus, Stage};
 use cairn_client_views as views;
 use cairn_store::application::{Application, FellBack};
 use cairn_store::id::NodeId;
+use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
@@ -66,6 +67,15 @@ struct Agent<'a> {
     /// The wall clock of its node.
     clock: WallTime,
     status: &'a AgentStatus,
+}
+
+impl Agent<'_> {
+    /// Returns its takeover. The files of an unsaved mount have stayed on the former machine.
+    fn takeover(&self) -> Option<Takeover> {
+        let takeover = self.status.activity?.takeover?;
+        let unknown = Takeover { lost_ms: None, unproven: Some(Unproven::UnsavedVolume), ..takeover };
+        Some(if self.status.evidence.unsaved_volume.is_some() { unknown } else { takeover })
+    }
 }
 
 /// The facts about one name.
@@ -114,6 +124,10 @@ impl Judge<'_> {
         for (name, agents) in &agents {
             let case = self.case(name, agents);
             let mut app = case.describe();
+            if case.owning_agent().is_none() {
+                // A takeover compares the standbys with the owner that is gone.
+                app.release = before.active.get(*name).and_then(|app| app.release.clone());
+            }
             let mut gaps = Gaps::default();
             if let Some(segment) = case.record.and(case.segment) {
                 gaps = case.gaps(&app, before.gaps.get(&segment.id).copied().unwrap_or_default());
@@ -255,9 +269,20 @@ impl Case<'_> {
             warnings: Vec::new(),
             mode: setup.mode,
             addresses: setup.addresses,
-            takeover: activity.and_then(|activity| activity.takeover),
+            takeover: agent.and_then(Agent::takeover),
             awaited_node: self.awaited_node().cloned(),
+            disruption: agent.and_then(|agent| agent.status.evidence.disruption.clone()),
+            release: agent.and_then(|agent| agent.status.evidence.readiness.as_ref()?.release.clone()),
+            notifier: self.notifier().cloned(),
         }
+    }
+
+    /// Chooses one agent with `--notify`. A machine without a link may not reach the receiver.
+    fn notifier(&self) -> Option<&NodeName> {
+        let has_obstacle =
+            |agent: &Agent<'_>| agent.status.evidence.readiness.as_ref().is_some_and(|it| it.obstacle.is_some());
+        let candidates = self.agents.iter().filter(|agent| agent.status.setup.notifies);
+        self.judge.state.name_of(candidates.min_by_key(|agent| (has_obstacle(agent), agent.node))?.node)
     }
 
     /// While that node's agent owns the name, its failing saves are reported instead.
@@ -290,6 +315,7 @@ impl Case<'_> {
             behind: received.map(|(segment, version)| segment.head.0.saturating_sub(version.0)),
             lag,
             verification: agent.status.evidence.verification,
+            readiness: agent.status.evidence.readiness.clone(),
         })
     }
 
@@ -321,7 +347,10 @@ impl Case<'_> {
         let is_timed = self.judge.has_quorum || before.command.is_some();
         let has_standby = app.standbys.iter().any(|standby| standby.eligible);
         let since = |lacks: bool, before: Option<Duration>| lacks.then_some(before.unwrap_or(self.judge.now));
+        let is_cut_off = |owner| self.judge.state.is_up(owner) && self.judge.report_of(owner).is_none();
+        let can_report = self.judge.has_quorum && self.judge.state.level >= Level::APPLICATIONS;
         Gaps {
+            report: since(may_run && can_report && self.owner().is_some_and(is_cut_off), before.report),
             command: since(!may_run && should_run && is_timed, before.command),
             standby: since(may_run && !has_standby && self.expected_standby().is_some(), before.standby),
             version: since(app.head.is_none() && (may_run || before.version.is_some() && should_run), before.version),

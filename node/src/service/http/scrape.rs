@@ -133,6 +133,15 @@ fn register_agents(registry: &mut Registry, totals: &Totals) {
         failed.get_or_create(&[("code", code)]).inc_by(count);
     }
     registry.register("cairn_agent_failed_saves", "Failed saves of agents on this machine, by error code", failed);
+    let starts = [
+        ("cairn_agent_takeovers", "Applications that this machine has taken over", totals.starts.takeovers),
+        ("cairn_agent_restarts", "Restarts of applications on this machine", totals.starts.restarts),
+    ];
+    for (name, help, count) in starts {
+        let counter: Counter = Counter::default();
+        counter.inc_by(count);
+        registry.register(name, help, counter);
+    }
 }
 
 /// Counts how often each of the `states` occurs.

@@ -103,7 +103,8 @@ async fn page_document(State(shared): State<HttpState>, RawQuery(query): RawQuer
 
 async fn apps(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Reply {
     check_names(&shared)?;
-    let mut request = ListApps { prefix: String::new(), after: None, limit: PAGE_MAX, wait: WAIT };
+    let mut request =
+        ListApps { prefix: String::new(), after: None, limit: PAGE_MAX, wait: WAIT, may_be_stale: false };
     for (key, value) in form_urlencoded::parse(query.unwrap_or_default().as_bytes()) {
         match key.as_ref() {
             "prefix" => request.prefix = value.into(),

@@ -1,11 +1,12 @@
 //! The reports of agents, and the facts on which they decide (R22).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_client_protocol::api::Error;
 use cairn_client_protocol::api::agent::{
     CloseLog, ClosedLog, Deputy, ScrubPace, SendReport, ShowSituation, Situation,
 };
+use cairn_client_protocol::api::apps::Standby;
 use cairn_store::application::Report;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
@@ -56,7 +57,8 @@ impl Service {
         if state.level < Level::APPLICATIONS {
             return Ok(Situation::default());
         }
-        let standbys = self.ready_standbys(&state, segment).await;
+        let eligible = self.eligible_standbys(&state, segment).await;
+        let standbys: BTreeSet<NodeId> = eligible.keys().copied().collect();
         let application = state.applications.get(&segment.id);
         let failing = application.and_then(|application| application.failing.as_ref());
         let mut failed_on = failing.iter().flat_map(|failing| &failing.nodes);
@@ -73,20 +75,19 @@ impl Service {
             has_failed_elsewhere: failed_on.any(|node| segment.owner != Some(*node)),
             proven: application.and_then(|application| application.proven),
             has_standby: !standbys.is_empty(),
+            is_last_resort: !eligible.is_empty() && eligible.values().all(Standby::has_given_up),
             deputy: member.map(|member| Deputy { node: member.id, endpoint: member.profile.rpc.clone() }),
             barred: state.barred_versions(segment),
             scrub: Some(ScrubPace { period: self.core.limits.scrub_period, rate: self.core.limits.scrub_rate }),
         })
     }
 
-    /// Returns the nodes whose agent would take over if the owner released the name.
-    async fn ready_standbys(&self, state: &State, segment: &Segment) -> BTreeSet<NodeId> {
+    /// Returns the agents that would take over if the owner released the name.
+    async fn eligible_standbys(&self, state: &State, segment: &Segment) -> BTreeMap<NodeId, Standby> {
         let assessment = assess(&self.core, true).await;
-        let standbys = assessment.active.get(&segment.name).into_iter().flat_map(|app| &app.standbys);
-        let ready: BTreeSet<_> = standbys.filter(|standby| standby.eligible).map(|standby| &standby.node).collect();
-        state
-            .successors(segment)
-            .filter(|node| state.name_of(*node).is_some_and(|name| ready.contains(name)))
-            .collect()
+        let standbys = assessment.active.get(&segment.name).map_or(&[][..], |app| &app.standbys);
+        let on =
+            |node| standbys.iter().find(|standby| standby.eligible && state.name_of(node) == Some(&standby.node));
+        state.successors(segment).filter_map(|node| Some((node, on(node)?.clone()))).collect()
     }
 }

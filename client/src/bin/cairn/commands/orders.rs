@@ -4,19 +4,26 @@ pub(crate) mod args;
 pub(crate) mod files;
 mod parts;
 
+use std::time::Duration;
+
 use cairn_client_agent::machine::Origin;
 use cairn_client_protocol::api::Error;
+use cairn_client_protocol::api::apps::App;
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
 use cairn_client_views as views;
 use cairn_store::name::Name;
+use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 use cairn_store::steering::{Placement, Retention, Rule, Rules};
 
 use crate::commands::orders::args::{MaintenanceArgs, MoveArgs, PlaceArgs, RetainArgs, RollbackArgs};
 use crate::commands::segments::args::NamesArgs;
 use crate::commands::segments::names::for_each;
+
+/// Time-out of the request that finds out whether the target of a move is ready.
+const TARGET_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn place(client: &Client, args: PlaceArgs, output: &Output) -> Result<u8, Report> {
     if let Some(node) = args.prefer.as_ref().filter(|node| args.never.contains(node)) {
@@ -82,6 +89,10 @@ pub(crate) async fn move_to(client: &Client, args: MoveArgs, output: &Output) ->
     if wait_healthy.is_some() {
         client.check_observable(&name).await?;
     }
+    // The move itself reports an unreachable cluster, and an older node cannot list applications.
+    if let Ok(app) = client.with_timeout(client.timeout().min(TARGET_CHECK_TIMEOUT)).app(&name).await {
+        doubt_about_target(&app, &node).inspect(|warning| output.warn(warning));
+    }
     let moved = client.move_to(&name, &node).await?;
     output.print(&views::Moved::new(&name, &node, moved))?;
     if !moved.by_agent {
@@ -101,6 +112,18 @@ pub(crate) async fn move_to(client: &Client, args: MoveArgs, output: &Output) ->
         output.note(format!("{name} is healthy on {node}"));
     }
     Ok(0)
+}
+
+/// Returns a warning if the standby on `node` may not run the application as its owner does.
+fn doubt_about_target(app: &App, node: &NodeName) -> Option<String> {
+    let standby = app.standbys.iter().find(|standby| standby.node == *node)?;
+    let name = &app.name;
+    match standby.obstacle() {
+        Some(why) => Some(format!("{name} may not start on {node}: {why}")),
+        None => {
+            app.has_other_release(standby).then(|| format!("{node} has another program or other images for {name}"))
+        }
+    }
 }
 
 pub(crate) async fn rollback(client: &Client, args: RollbackArgs, output: &Output) -> Result<u8, Report> {

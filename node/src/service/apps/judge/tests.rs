@@ -1,4 +1,5 @@
 mod evidence;
+mod serving;
 
 use cairn_client_protocol::api::apps::AlarmKind::{LongMaintenance, NoStandby, NotSaved, RunsNowhere, Unplaceable};
 use cairn_client_protocol::api::apps::AppState::{Down, Running, Starting, Stopped, Stopping, Unknown};

@@ -1,4 +1,6 @@
-//! Finds the reasons why an application's writes are less safe than they seem.
+//! Finds the reasons why an application or its writes are less safe than they seem.
+
+use std::time::Duration;
 
 use cairn_client_protocol::api::apps::{App, AppState, Warning, WarningKind};
 use cairn_client_protocol::status_file::{PathProblem, overdue_after};
@@ -12,6 +14,8 @@ use crate::core::applications::Gaps;
 
 /// Maximum number of machines that one warning names.
 const PLACES_MAX: usize = 4;
+/// Time for which an owner that is up may fail to reply to this node.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the warnings, the most urgent first.
 pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
@@ -20,9 +24,12 @@ pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
         covered_path(case),
         bypass(case, app),
         unfenced(case, app),
+        not_serving(app).or_else(|| cut_off(case, app, gaps)),
         single_copy(case),
         no_version(case, app, gaps),
         unsaved_volume(case),
+        standby_not_ready(app),
+        release_differs(app),
         awaited_files(case).or_else(|| unused_files(case)),
         moved_aside(case),
         changed_files(case),
@@ -181,7 +188,7 @@ fn rarely_syncs(case: &Case<'_>) -> Option<Warning> {
 fn unfenced(case: &Case<'_>, app: &App) -> Option<Warning> {
     let agent = case.agents.iter().find(|agent| agent.status.setup.is_unfenced && !app.standbys.is_empty())?;
     let message = format!(
-        "{} could run twice, because nothing fences its containers on {}; give that agent --container or --compose",
+        "{} could run twice, because nothing fences its containers on {}; let that agent run them, with --container or --compose",
         case.name,
         case.judge.state.name_of(agent.node)?
     );
@@ -190,8 +197,46 @@ fn unfenced(case: &Case<'_>, app: &App) -> Option<Warning> {
 
 fn unsaved_volume(case: &Case<'_>) -> Option<Warning> {
     let volume = case.owning_agent()?.status.evidence.unsaved_volume.as_ref()?;
-    let message = format!("{} writes to {volume}, which is not saved; move that volume into the state", case.name);
+    let message = format!(
+        "{} does not save {volume}; move that into the state, or mark it with --disposable if it is not needed",
+        case.name
+    );
     Some(Warning { kind: WarningKind::UnsavedVolume, message, fails_health: false })
+}
+
+fn not_serving(app: &App) -> Option<Warning> {
+    let message =
+        format!("{} does not serve on {}: {}", app.name, app.node.as_ref()?, app.disruption.as_ref()?.reason);
+    Some(Warning { kind: WarningKind::NotServing, message, fails_health: true })
+}
+
+/// The owner of a witness cluster keeps its lease if only the link to the other large machine is cut.
+fn cut_off(case: &Case<'_>, app: &App, gaps: Gaps) -> Option<Warning> {
+    gaps.report.filter(|since| case.judge.now.saturating_sub(*since) >= SILENCE_MAX)?;
+    let message = format!(
+        "{} may not serve: {} is up, but has not replied to this node for {} s; check the link between them",
+        app.name,
+        app.node.as_ref()?,
+        SILENCE_MAX.as_secs()
+    );
+    Some(Warning { kind: WarningKind::NotServing, message, fails_health: true })
+}
+
+fn standby_not_ready(app: &App) -> Option<Warning> {
+    let (node, why) = app.standbys.iter().find_map(|standby| Some((&standby.node, standby.obstacle()?)))?;
+    let message = format!("the standby of {} on {node} is not ready: {why}", app.name);
+    Some(Warning { kind: WarningKind::StandbyNotReady, message, fails_health: false })
+}
+
+fn release_differs(app: &App) -> Option<Warning> {
+    let standby = app.standbys.iter().find(|standby| app.has_other_release(standby))?;
+    let message = format!(
+        "the program or the images of {} differ on {} and {}; install the same release on each machine",
+        app.name,
+        app.node.as_ref()?,
+        standby.node
+    );
+    Some(Warning { kind: WarningKind::ReleaseDiffers, message, fails_health: false })
 }
 
 fn settings_differ(case: &Case<'_>) -> Option<Warning> {
