@@ -10,7 +10,8 @@
 //! - `saver`: saves the state, or a `snapshot`; `task`: moves and rollbacks that operators order;
 //! - `versions`: retains and pins older versions, and goes back to one; `reports`: records the agent's events in the cluster;
 //! - `fsyncs`: commits the writes for which the command waits; `commit_log`: does that without a version;
-//! - `outage`: finds a deputy when the agent's own node cannot save, and notices its replacement.
+//! - `outage`: finds a deputy when the agent's own node cannot save, and notices its replacement;
+//!   `rivals`: compares this machine with the standbys.
 
 mod agent;
 mod branch;
@@ -21,6 +22,7 @@ mod name;
 mod outage;
 mod renewal;
 mod reports;
+mod rivals;
 mod saver;
 mod scrub;
 mod slot;
@@ -32,6 +34,7 @@ mod watches;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use cairn_client_protocol::api::apps::Disruption;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::Moment;
 use cairn_store::application::Report;
@@ -89,6 +92,7 @@ pub async fn run<H: Host>(host: &H, config: AgentConfig, orders: &mut dyn Orders
         mount: Slot::default(),
         damage: Slot::default(),
         checking: Slot::default(),
+        disruptions: Slot::default(),
         watches: Watches::new(&agent, &outage, &scrubber),
         order: None,
         heartbeat: Slot::default(),
@@ -129,6 +133,8 @@ struct Driver<'a, H: Host> {
     /// The wait for a write error, during an ownership.
     damage: Slot<'a, Fault>,
     checking: Slot<'a, Event>,
+    /// The wait for a change of the command's service.
+    disruptions: Slot<'a, Option<Disruption>>,
     watches: Watches<'a, H>,
     /// The id of the last order.
     order: Option<RequestId>,
@@ -330,6 +336,7 @@ impl<'a, H: Host> Driver<'a, H> {
         };
         self.command = Some(host.start(epoch, version, terms).await?);
         self.mount.begin(host.until_mount_breaks());
+        self.disruptions.begin(host.next_disruption(None));
         self.serve_fsyncs(Commits::new(epoch));
         Ok(())
     }
@@ -368,6 +375,10 @@ impl<'a, H: Host> Driver<'a, H> {
             }
             fault = self.damage.next() => Event::Damaged(fault),
             event = self.checking.next() => event,
+            found = self.disruptions.next() => {
+                self.disruptions.begin(self.agent.host.next_disruption(found.clone()));
+                Event::Disrupted(found)
+            }
             finding = self.watches.next() => self.on_finding(finding),
             event = self.reports.serve() => event,
             () = self.heartbeat.next() => Event::Tick,
@@ -385,6 +396,7 @@ impl<'a, H: Host> Driver<'a, H> {
                 self.serve_fsyncs(Commits::new(self.epoch().unwrap_or_default()));
                 (None, Task::Evacuate)
             }
+            Finding::BetterStandby(task) => (None, task),
             Finding::NodeReplaced => return Event::NodeReplaced,
         };
         self.order = order;
@@ -452,6 +464,7 @@ impl<'a, H: Host> Driver<'a, H> {
         self.command = None;
         self.saver.seal_log();
         self.checking.cancel();
+        self.disruptions.cancel();
         self.mount.cancel();
         branch::before_unmount(self.agent).await;
         self.agent.host.unmount().await;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Loaded;
-use cairn_client_protocol::api::apps::Verification;
+use cairn_client_protocol::api::apps::{Disruption, Verification};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::{Moment, Term};
 use cairn_client_requests::connection::Client;
@@ -124,6 +124,11 @@ pub trait Processes {
 
     /// Runs the health check. The error is the reason why it failed.
     async fn check_health(&self) -> Result<(), String>;
+
+    /// Waits until the reason why the running command serves no clients differs from `known`, and returns it.
+    async fn next_disruption(&self, _known: Option<Disruption>) -> Option<Disruption> {
+        std::future::pending().await
+    }
 }
 
 /// A command of the user that runs around an ownership or a save.

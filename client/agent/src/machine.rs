@@ -9,7 +9,7 @@
 //! ```
 //!
 //! An operator's [`Task`] also stops the command and saves. A hand-over then releases the name. A rollback keeps it, and
-//! continues at `claimed`. The agent also hands over by itself if its node is down.
+//! continues at `claimed`. The agent also hands over by itself if its node is down, or if it serves no clients.
 //!
 //! The [driver](super::driver) passes each [`Event`] and the current time to [`Machine::handle`], and executes the
 //! [`Action`]s that it returns. The machine has no IO, clock or randomness.
@@ -24,9 +24,11 @@
 //!   be half-written.
 //! - `restarts`: when to restart a failed command, and from which state. `fall_back`: whether it may go back to an
 //!   older version. `health`: when it counts as failed.
+//! - `serving`: when a command that serves no clients moves. `precedence`: which standby is better off.
 //! - [`Mark`]: the file next to the state that records its origin. [`Ancestry`]: the versions that the state has
 //!   passed. [`decide`]: which files a command starts on.
 //! - [`Observed`]: the facts about the command that operators see. [`Proof`]: the writes that are certainly saved.
+//!   [`Incident`]: a takeover or a restart.
 
 mod abandoning;
 mod action;
@@ -41,6 +43,7 @@ mod executing;
 mod expecting;
 mod fall_back;
 mod health;
+mod incidents;
 mod leaving;
 mod lost;
 mod mark;
@@ -50,12 +53,14 @@ mod origin;
 mod own;
 mod phase;
 mod pins;
+mod precedence;
 mod proof;
 mod restarts;
 mod role;
 mod running;
 mod saves;
 mod saving;
+mod serving;
 mod settings;
 mod standby;
 mod start;
@@ -73,11 +78,14 @@ pub use event::{
     Cut, Ended, Event, Here, Lease, Look, Open, Order, OtherWriter, Print, Refusal, Seen, Task, Unsaved, Writer,
 };
 pub use fall_back::{History, Kept};
+pub use incidents::Incident;
 pub use mark::{Held, Left, Mark};
 pub use observed::Observed;
 pub use origin::Origin;
 pub use phase::Machine;
+pub use precedence::{better_standby, is_outranked};
 pub use proof::Proof;
 pub use role::Role;
+pub use serving::Relocation;
 pub use settings::{Capture, Settings};
 pub use start::{Circumstances, Facts, Files, Lineage, Orphan, Promotion, decide};

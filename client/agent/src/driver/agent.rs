@@ -69,6 +69,8 @@ pub(super) struct Agent<'a, H> {
     /// Client of the node that commits the saves of a hand-over, while the local node cannot.
     pub(super) deputy: RefCell<Option<Client>>,
     pub(super) refusals: Cell<Refusals>,
+    /// The last epoch in which an operator has ordered a move to this standby.
+    pub(super) move_ordered_in: Cell<Option<Epoch>>,
     mark: RefCell<Option<Mark>>,
     /// Whether the last write of the mark has failed.
     is_mark_stale: Cell<bool>,
@@ -90,6 +92,7 @@ impl<'a, H: Host> Agent<'a, H> {
             anywhere: host.any_client(client.timeout()),
             deputy: RefCell::default(),
             refusals: Cell::default(),
+            move_ordered_in: Cell::default(),
             client,
             mark: RefCell::new(mark),
             branch: Branch::new(ancestry.map(|ancestry| *ancestry)),

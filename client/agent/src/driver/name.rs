@@ -18,9 +18,9 @@ use cairn_store::steering::Labels;
 use tokio::sync::Mutex;
 
 use super::agent::Agent;
-use super::branch;
 use super::evidence::{examine, head_of};
 use super::renewal::Keeper;
+use super::{branch, rivals};
 use crate::host::{Clock, Host};
 use crate::machine::{Circumstances, Event, Head, Here, Print, Seen, Topic};
 
@@ -75,6 +75,13 @@ impl<'a, H: Host> Follower<'a, H> {
                 Ok(former_owner) => expired.former_owner = former_owner,
                 Err(error) => return Event::Failed(error.into()),
             }
+        }
+        if let Some(free @ Seen { ours: false, lease: None, .. }) = &mut seen
+            && may_take_over
+            && self.agent.config.settings.standby
+            && (free.owner.is_some() || self.agent.move_ordered_in.get() != Some(free.epoch))
+        {
+            free.is_outranked = rivals::is_outranked(self.agent).await;
         }
         Event::Seen(seen, here)
     }
@@ -226,6 +233,7 @@ fn seen<H: Host>(agent: &Agent<'_, H>, known: &Standing, pinned: BTreeSet<Versio
         owner: known.owner.clone(),
         lease: known.lease,
         former_owner: FormerOwner::Gone,
+        is_outranked: false,
         is_synced: false,
         head: known.head,
         received: known.received,

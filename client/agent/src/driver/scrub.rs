@@ -126,6 +126,7 @@ impl<'a, H: Host> Scrubber<'a, H> {
                 order = self.until_move(verified_for) => order,
                 never = self.scrub_periodically() => match never {},
             };
+            self.agent.move_ordered_in.set(Some(*self.epoch.borrow()));
             self.agent.host.report_verification(Verification { order: Some(order), is_done: false });
             self.verify(None).await;
             self.agent.host.report_verification(Verification { order: Some(order), is_done: true });

@@ -9,9 +9,9 @@ use super::agent::Agent;
 use super::outage::Outage;
 use super::scrub::Scrubber;
 use super::slot::Slot;
-use super::task;
+use super::{rivals, task};
 use crate::host::Host;
-use crate::machine::{Machine, Task};
+use crate::machine::{Machine, Relocation, Task};
 
 /// The result of a wait.
 pub(super) enum Finding {
@@ -19,6 +19,8 @@ pub(super) enum Finding {
     Order(RequestId, Task),
     /// The local node is down, and this client's node saves in its place.
     Deputy(Client),
+    /// The command serves no clients, and this task hands it to a standby.
+    BetterStandby(Task),
     /// A standby's node has lost its data directory.
     NodeReplaced,
 }
@@ -30,6 +32,9 @@ pub(super) struct Watches<'a, H> {
     scrubber: &'a Scrubber<'a, H>,
     orders: Slot<'a, (RequestId, Task)>,
     deputy: Slot<'a, Client>,
+    /// The machine's last request for a move, and the wait for a standby.
+    relocation: Option<Relocation>,
+    better_standby: Slot<'a, Task>,
     replacement: Slot<'a, ()>,
     scrubbing: Slot<'a, Infallible>,
 }
@@ -42,6 +47,8 @@ impl<'a, H: Host> Watches<'a, H> {
             scrubber,
             orders: Slot::default(),
             deputy: Slot::default(),
+            relocation: None,
+            better_standby: Slot::default(),
             replacement: Slot::default(),
             scrubbing: Slot::default(),
         }
@@ -50,6 +57,12 @@ impl<'a, H: Host> Watches<'a, H> {
     /// Begins the waits that the machine needs now, and cancels the others.
     pub(super) fn follow(&mut self, machine: &Machine) {
         self.listen_for_tasks(machine);
+        if std::mem::replace(&mut self.relocation, machine.relocation()) != self.relocation {
+            match self.relocation {
+                Some(relocation) => self.better_standby.begin(rivals::until_better_standby(self.agent, relocation)),
+                None => self.better_standby.cancel(),
+            }
+        }
         if !machine.stands_by() {
             self.replacement.cancel();
         } else if self.replacement.is_empty() {
@@ -83,6 +96,7 @@ impl<'a, H: Host> Watches<'a, H> {
         tokio::select! {
             (order, task) = self.orders.next() => Finding::Order(order, task),
             deputy = self.deputy.next() => Finding::Deputy(deputy),
+            task = self.better_standby.next() => Finding::BetterStandby(task),
             () = self.replacement.next() => Finding::NodeReplaced,
             never = self.scrubbing.next() => match never {},
         }

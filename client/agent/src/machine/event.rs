@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_client_protocol::api::agent::FormerOwner;
+use cairn_client_protocol::api::apps::Disruption;
 use cairn_client_protocol::fault::Fault;
 use cairn_client_protocol::lease::{Moment, Term};
 use cairn_store::digest::Digest;
@@ -78,6 +79,8 @@ pub enum Event {
     Ended(Ended, Option<Print>),
     /// Reply to `CheckHealth`: success, or the reason why the check failed.
     Checked(Result<(), String>),
+    /// The running command has ceased to serve its clients for this reason, or serves them again.
+    Disrupted(Option<Disruption>),
 
     /// Reply to `Inspect`: the state at the path. `None` if there is none.
     Inspected(Option<Look>),
@@ -143,6 +146,11 @@ pub enum Task {
     HandOver,
     /// Like `HandOver`, but without an operator: the agent's own node is down, and the driver saves through another.
     Evacuate,
+    /// Like `HandOver`, but without an operator: the command serves no clients, and a standby is better off.
+    Relocate {
+        /// See [`Relocation`](super::Relocation).
+        is_application_at_fault: bool,
+    },
     /// Save, make the bytes of this version the newest, and start the command from them.
     RollBack(Version),
 }
@@ -162,6 +170,8 @@ pub struct Seen {
     pub lease: Option<Duration>,
     /// The condition of the owner's agent, if that is another one and its lease has expired.
     pub former_owner: FormerOwner,
+    /// Whether a fitter standby should claim the name first. It is false during a lease.
+    pub is_outranked: bool,
     /// Whether the owner of this epoch saves with `--sync`.
     pub is_synced: bool,
     /// The newest version.

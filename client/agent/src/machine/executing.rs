@@ -44,7 +44,7 @@ impl Executing {
     pub(super) fn start(context: &mut Context<'_>, own: Own, task: Result<Task, String>) -> Self {
         let mut mark_before = None;
         let asked = match task {
-            Ok(Task::HandOver | Task::Evacuate) => Action::Confirm,
+            Ok(Task::HandOver | Task::Evacuate | Task::Relocate { .. }) => Action::Confirm,
             Ok(Task::RollBack(version)) => {
                 // If this agent is killed after the commit, the next one must not save the path over the rollback.
                 mark_before = context.memory.mark.clone();

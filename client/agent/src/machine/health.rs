@@ -35,6 +35,11 @@ impl HealthCheck {
         self.failed
     }
 
+    /// Returns whether a check has passed in this run, or there is none.
+    pub(super) fn has_passed(&self) -> bool {
+        self.passed_at.is_some()
+    }
+
     pub(super) fn wake_at(&self) -> Option<Duration> {
         self.next
     }

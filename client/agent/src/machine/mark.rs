@@ -54,6 +54,9 @@ pub struct Mark {
     /// The versions that this agent has pinned.
     #[serde(default)]
     pub pins: BTreeSet<Version>,
+    /// Whether the application has left this machine because it served no clients, and has not served here since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_given_up: bool,
 }
 
 /// A state that a version has: the saved last state of a command, or the copy of a standby.
@@ -98,6 +101,7 @@ impl Mark {
             snapshot: None,
             left: None,
             pins: BTreeSet::new(),
+            has_given_up: false,
         }
     }
 

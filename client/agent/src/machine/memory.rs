@@ -10,6 +10,7 @@ use cairn_store::segment::{Epoch, Version};
 
 use super::event::Print;
 use super::mark::{Held, Left, Mark};
+use super::serving::Serving;
 
 /// The name, and the mark next to the path.
 #[derive(Debug)]
@@ -25,8 +26,9 @@ pub(super) struct Memory {
     pub(super) trouble: Option<String>,
     /// The end of the last command, if the loss of the lease has prevented its last save.
     pub(super) unsaved_stop: Option<UnsavedStop>,
-    /// The time at which the agent last gave up the name because its node could not save.
+    /// The time at which the agent last gave up the name because its node could not save, or its command did not serve.
     pub(super) evacuated_at: Option<Duration>,
+    pub(super) serving: Serving,
 }
 
 /// The state of a stopped command that is fit to be saved. It is not in the mark, because the files are not synced.
@@ -51,6 +53,7 @@ impl Memory {
             trouble: None,
             unsaved_stop: None,
             evacuated_at: None,
+            serving: Serving::default(),
         }
     }
 
@@ -69,6 +72,17 @@ impl Memory {
     pub(super) fn set_pins(&mut self, pins: BTreeSet<Version>) {
         if let Some(mark) = &mut self.mark {
             mark.pins = pins;
+        }
+    }
+
+    /// See [`Mark::has_given_up`].
+    pub(super) fn has_given_up(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| mark.has_given_up)
+    }
+
+    pub(super) fn set_given_up(&mut self, has_given_up: bool) {
+        if let Some(mark) = &mut self.mark {
+            mark.has_given_up = has_given_up;
         }
     }
 

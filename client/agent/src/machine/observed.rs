@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client_protocol::api::apps::{Check, Takeover};
+use cairn_client_protocol::api::apps::{Check, Starts, Takeover};
 use cairn_client_protocol::status_file::{PathProblem, Stage};
 
 use super::event::Event;
@@ -34,6 +34,10 @@ pub struct Observed {
     pub takeover: Option<Takeover>,
     /// The reason why a standby does not use the files at its path.
     pub path_problem: Option<PathProblem>,
+    /// The agent's takeovers and restarts.
+    pub starts: Starts,
+    /// See [`Mark::has_given_up`](super::Mark::has_given_up).
+    pub has_given_up: bool,
 }
 
 impl Observed {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_client_protocol::api::apps::Disruption;
 use cairn_client_protocol::fault::Fault;
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
@@ -15,6 +16,7 @@ use super::context::Context;
 use super::event::{Event, Order};
 use super::executing::Executing;
 use super::expecting::Expecting;
+use super::incidents::{Incident, Incidents};
 use super::leaving::Leaving;
 use super::lost::Lost;
 use super::mark::Mark;
@@ -23,6 +25,7 @@ use super::observed::Observed;
 use super::role::Role;
 use super::running::Running;
 use super::saving::Saving;
+use super::serving::Relocation;
 use super::settings::{Capture, Settings};
 use super::standby::Standby;
 use super::start::{Circumstances, Promotion};
@@ -37,6 +40,7 @@ pub struct Machine {
     phase: Phase,
     observed: Observed,
     takeovers: TakeoverTimer,
+    incidents: Incidents,
 }
 
 /// The current phase of an agent.
@@ -69,6 +73,7 @@ impl Machine {
         let resumed = settings.managed && settings.resumed;
         let memory = Memory::new(name, mark, resumed);
         let mut machine = Self {
+            incidents: Incidents::new(settings.follows_other_machine),
             settings,
             memory,
             phase: Phase::Done,
@@ -83,6 +88,10 @@ impl Machine {
     pub fn handle(&mut self, now: Duration, event: Event) -> Vec<Action> {
         self.observed.record(now, &self.settings, &event);
         self.takeovers.record(now, &event);
+        self.memory.serving.record(now, &self.settings, &event);
+        if matches!(self.phase, Phase::Standby(_)) {
+            self.incidents.record_on_standby(&event, self.memory.mark.as_ref());
+        }
         match &event {
             Event::Order(Order::Promote | Order::Demote) => self.memory.trouble = None,
             Event::Seen(seen, _) => self.memory.segment = seen.as_ref().map(|seen| seen.segment),
@@ -94,6 +103,7 @@ impl Machine {
             Event::Damaged(fault) => phase.abandon(context, &fault, is_exiting),
             event => phase.handle(context, event),
         });
+        self.incidents.record_actions(&actions);
         let is_stopping = matches!(&self.phase, Phase::Running(running) if running.is_stopping());
         // A standby that may claim the name counts as promoting, but owns nothing yet.
         let role = if matches!(self.phase, Phase::Standby(_)) { Role::Unpromoted } else { self.role() };
@@ -155,6 +165,21 @@ impl Machine {
     /// Returns whether the driver may accept an operator's task now. Under a cluster manager it never may.
     pub fn takes_tasks(&self) -> bool {
         matches!(&self.phase, Phase::Running(running) if running.takes_tasks())
+    }
+
+    /// Returns the reason why the owner's command serves no clients, if one is known.
+    pub fn disruption(&self) -> Option<Disruption> {
+        self.memory.serving.disruption().filter(|_| matches!(self.phase, Phase::Running(_)))
+    }
+
+    /// Returns the move for which the driver should find a standby.
+    pub fn relocation(&self) -> Option<Relocation> {
+        self.memory.serving.relocation(&self.settings).filter(|_| self.takes_tasks())
+    }
+
+    /// Returns the last of the [starts](Observed::starts).
+    pub fn last_incident(&self) -> Option<&Incident> {
+        self.incidents.last.as_ref()
     }
 
     /// Returns the epoch and the newest version, or `None` if the agent does not own the name.
@@ -231,6 +256,8 @@ impl Machine {
             is_returning,
             is_exiting: self.is_exiting(),
             takeover: self.takeovers.last,
+            starts: self.incidents.counts,
+            has_given_up: self.memory.has_given_up(),
             path_problem: if let Phase::Standby(standby) = &self.phase { standby.path_problem() } else { None },
             ..self.observed
         }

@@ -7,8 +7,9 @@
 //!  └─done, or asked to exit─► saving
 //! ```
 //!
-//! `relaunch` has the steps from `down` to `up`.
+//! `failure` has the step from `up` to `down`, and `relaunch` has the steps back.
 
+mod failure;
 mod relaunch;
 
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub(super) struct Running {
     stalled_since: Option<Duration>,
     /// Delays of a restart that the cluster or the disk holds up. `restarts` has those for a failed command.
     backoff: Backoff,
+    /// The end of the last run, while the agent finds out whether any standby is still worth trying.
+    exhausted: Option<Ended>,
 }
 
 #[derive(Debug)]
@@ -92,6 +95,7 @@ impl Running {
             older: None,
             stalled_since: None,
             backoff: RETRY_BACKOFF,
+            exhausted: None,
         };
         running.own.saves.schedule_first(context);
         if settings.managed {
@@ -106,6 +110,7 @@ impl Running {
     fn launch(&mut self, context: &mut Context<'_>, version: Option<Version>) {
         self.own.saves.mark(context, Held::Running);
         context.memory.unsaved_stop = None;
+        self.exhausted = None;
         let exact = self.own.saves.is_at_path();
         self.own.saves.good.set_base(version, exact);
         self.own.saves.cuts.start_run(context.settings, self.own.saves.version);
@@ -174,6 +179,10 @@ impl Running {
             (_, Event::Tick) => return self.tick(context),
             (_, Event::Renewed(lease)) => {
                 self.own.lease = Some(lease);
+                if context.memory.serving.has_served() && context.memory.has_given_up() && !self.is_stopping() {
+                    context.memory.set_given_up(false);
+                    context.write();
+                }
                 return self.tick(context);
             }
             (_, Event::LeaseLost(fault)) => return self.lost(context, fault.to_string()),
@@ -213,10 +222,17 @@ impl Running {
             }
             (CommandState::Up(up), Event::Checked(result)) => {
                 self.own.saves.has_worked |= result.is_ok();
+                if context.memory.serving.is_updating() {
+                    up.health.excuse(context);
+                }
                 if let Some(why) = up.health.checked(context, result) {
                     context.say(Topic::Stopping, self.own.saves.version, format!("{why}: stopping the command"));
                     up.signal(context, Signal::TERM.as_raw());
                 }
+            }
+            (_, Event::Disrupted(found)) => {
+                let text = found.map(|found| format!("warning: the application does not serve: {}", found.reason));
+                context.say(Topic::Waiting, None, text.unwrap_or_else(|| "the application serves again".into()));
             }
             (CommandState::Up(_), Event::Ended(ended, print)) => return self.ended(context, ended, print),
             (
@@ -322,7 +338,8 @@ impl Running {
 
     /// Keeps a healthy command running if the last snapshot before a move has not been saved.
     fn decline_unsaved_move(&mut self, context: &mut Context<'_>, how: &str) {
-        if let (CommandState::Up(up), Some(Task::HandOver | Task::Evacuate)) = (&mut self.command, self.task)
+        if let (CommandState::Up(up), Some(Task::HandOver | Task::Evacuate | Task::Relocate { .. })) =
+            (&mut self.command, self.task)
             && up.resume()
         {
             (self.ending, self.task, self.own.saves.is_moving) = (None, None, false);
@@ -356,13 +373,14 @@ impl Running {
         let CommandState::Up(up) = std::mem::replace(&mut self.command, CommandState::Elsewhere) else {
             return Next::Stay(self);
         };
+        let was_disrupted = context.memory.serving.end_run();
         let orderly = !up.killed && !up.health.failed() && !ended.is_crash(context.settings.stop_signal);
         let finish = Finish { ended, orderly, print };
         if let Some(print) = print.filter(|_| up.late || up.lost.is_some()) {
             context.memory.unsaved_stop = self.own.saves.unsaved_stop(print, orderly, finish.is_finished());
         }
-        if let Some(why) = up.lost {
-            return Next::lost(self.own.epoch, &why, self.is_exiting());
+        if let Some(why) = &up.lost {
+            return Next::lost(self.own.epoch, why, self.is_exiting());
         }
         if up.late {
             self.command = CommandState::Uncertain(finish);
@@ -373,29 +391,7 @@ impl Running {
             self.own.saves.has_worked |= !asked;
             return self.finish(context, &finish);
         }
-        let is_older = self.own.saves.is_newer_than(context, print);
-        self.own.saves.set_crashed(print);
-        let how = ended.describe();
-        context.report(OwnerReport::Failed);
-        self.older = self.older.filter(|_| !up.is_steady());
-        let Some(restart) = self.restarts.next(up.is_steady()) else {
-            let code = context.settings.failure_code.unwrap_or(ended.exit_code());
-            let text = format!("the command {how}; this agent exits with code {code}");
-            context.say(Topic::Ended, self.own.saves.version, text);
-            return self.give_up(code, &format!("it {how}"));
-        };
-        let pause = humantime::format_duration(restart.pause);
-        context.say(Topic::Restarting, self.own.saves.version, format!("the command {how}: restarting in {pause}"));
-        let from = if is_older && restart.from == From::Here { From::Newest } else { restart.from };
-        self.command = CommandState::Down(context.now + restart.pause, from);
-        self.own.saves.begin(context, Goal::Killed);
-        Next::Stay(self)
-    }
-
-    /// Gives up after too many failures. The state is saved only if it is a database or captured by cuts. Otherwise
-    /// the next agent starts from the newest version.
-    fn give_up(self, code: u8, why: &str) -> Next<Self> {
-        Next::save(self.own, LastSave::GiveUp(failed(code, format!("the command failed: {why}"))))
+        self.crashed(context, &up, &finish, was_disrupted)
     }
 
     /// Handles a command that completed or was asked to stop.
@@ -465,6 +461,9 @@ fn purpose(task: Task) -> String {
     match task {
         Task::HandOver => "an operator is moving the name to another node".into(),
         Task::Evacuate => "this machine's node cannot save, so the name is handed over to a standby".into(),
+        Task::Relocate { .. } => {
+            "the application does not serve here, so the name is handed over to a standby".into()
+        }
         Task::RollBack(GIVEN_FILES) => "an operator is replacing the state with given files".into(),
         Task::RollBack(version) => format!("an operator is rolling back to version {version}"),
     }

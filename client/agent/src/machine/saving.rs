@@ -278,7 +278,7 @@ impl Saving {
         if let Some(unsaved) = &unsaved {
             context.say(Topic::SaveFailed, self.own.saves.version, unsaved);
         }
-        if task == Task::Evacuate {
+        if let Task::Evacuate | Task::Relocate { .. } = task {
             return match (unsaved, context.settings.standby) {
                 (Some(_), _) => {
                     context.say(
@@ -290,6 +290,10 @@ impl Saving {
                 }
                 (None, true) => {
                     context.memory.evacuated_at = Some(context.now);
+                    if let Task::Relocate { is_application_at_fault: true } = task {
+                        context.memory.set_given_up(true);
+                        context.write();
+                    }
                     Next::leave(Departure::Standby)
                 }
                 (None, false) => Next::leave(Departure::Exit(Exit::Done)),

@@ -107,6 +107,8 @@ pub struct Settings {
     pub accepts_orphans: bool,
     /// Whether to wait instead of exiting if they may not, because a service manager would start the agent again.
     pub waits_if_refused: bool,
+    /// Whether the agent has just taken its history from another machine.
+    pub follows_other_machine: bool,
 }
 
 impl Default for Settings {
@@ -141,6 +143,7 @@ impl Default for Settings {
             heartbeat: false,
             accepts_orphans: false,
             waits_if_refused: false,
+            follows_other_machine: false,
         }
     }
 }

@@ -93,6 +93,7 @@ mod tests {
             owner: "n2".parse().ok(),
             lease: lease.map(Duration::from_secs),
             former_owner: Default::default(),
+            is_outranked: false,
             head: Some(Version(head)),
             is_synced,
             received: None,

@@ -54,8 +54,8 @@ impl Script {
         for line in script.lines().filter(|line| !line.starts_with(' ')) {
             printed.push_str(line);
             printed.push('\n');
-            if line == "proof" {
-                printed.push_str(&format!("  {:?}\n", self.machine.as_ref().unwrap().status().proof));
+            if let Some(reply) = self.query(line) {
+                printed.push_str(&format!("  {reply}\n"));
                 continue;
             }
             let mut actions = self.line(line);
@@ -67,6 +67,17 @@ impl Script {
             }
         }
         printed
+    }
+
+    fn query(&self, line: &str) -> Option<String> {
+        let machine = self.machine.as_ref()?;
+        Some(match line {
+            "proof" => format!("{:?}", machine.status().proof),
+            "disruption" => format!("{:?}", machine.disruption().map(|disruption| disruption.reason)),
+            "relocation" => format!("{:?}", machine.relocation()),
+            "incident" => format!("{:?}, {:?}", machine.observed().starts, machine.last_incident()),
+            _ => return None,
+        })
     }
 
     fn line(&mut self, line: &str) -> Vec<Action> {
@@ -219,6 +230,7 @@ impl Words<'_> {
             owner,
             lease: self.get("lease").map(time),
             is_synced: false,
+            is_outranked: self.has("outranked"),
             former_owner: match self.get("former") {
                 Some("returning") => FormerOwner::Returning,
                 Some("silent") => FormerOwner::Silent,
@@ -242,6 +254,7 @@ impl Words<'_> {
         let situation = Situation {
             failing_for: self.get("failing").map(time).unwrap_or_default(),
             has_standby: self.has("standby"),
+            is_last_resort: self.has("last-resort"),
             has_failed_elsewhere: self.has("elsewhere"),
             ..Situation::default()
         };
@@ -280,6 +293,12 @@ impl Words<'_> {
             "cancel" => Event::Order(Order::Cancel),
             "hand-over" => Event::Order(Order::Execute(Task::HandOver)),
             "evacuate" => Event::Order(Order::Execute(Task::Evacuate)),
+            "relocate" => Event::Order(Order::Execute(Task::Relocate { is_application_at_fault: !self.has("link") })),
+            "disrupted" => {
+                let kind = serde_json::from_value(self.0[1].into()).unwrap();
+                Event::Disrupted(Some(cairn_client_protocol::api::apps::Disruption::new(kind, "why")))
+            }
+            "serves" => Event::Disrupted(None),
             "reviewed" => Event::Reviewed(self.history()),
             "roll-back" => Event::Order(Order::Execute(Task::RollBack(self.version("version").unwrap()))),
             "confirmed" => Event::Confirmed(!self.has("no")),
@@ -365,7 +384,13 @@ fn show(action: &Action) -> String {
             let claiming = if mark.claiming { ", claiming" } else { "" };
             let saved = if mark.left.is_some() { ", saved" } else { "" };
             let base = mark.base.map(|base| format!(", base {base}")).unwrap_or_default();
-            format!("Write {:?} of epoch {}{claiming}{saved}{base}, pins [{}]", mark.held, mark.epoch, pins.join(" "))
+            let gave_up = if mark.has_given_up { ", given up" } else { "" };
+            format!(
+                "Write {:?} of epoch {}{claiming}{saved}{base}{gave_up}, pins [{}]",
+                mark.held,
+                mark.epoch,
+                pins.join(" ")
+            )
         }
         Action::Save { ack, cut: false, origin: Origin::Plain } => format!("Save {{ ack: {ack:?} }}"),
         Action::Report(Report::Owner(_, report)) => format!("Report({report:?})"),

@@ -2,7 +2,7 @@
 //!
 //! A lease also expires during an outage of the quorum. The former owner then has files that no version has, so it
 //! claims the name at once, and the standbys wait for it. Otherwise each standby claims after a delay that grows with
-//! the number of versions it lacks.
+//! the number of versions it lacks, and is longer if another standby has [precedence](super::precedence).
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use super::event::{Here, Seen};
 const DELAY_PER_MISSING_VERSION: Duration = Duration::from_millis(300);
 /// Missing versions beyond this number add no delay.
 const MISSING_VERSIONS_MAX: u64 = 5;
+/// Delay before a claim, if another standby is fitter. It outlasts that one's own delay and a preferred node's head start.
+const DELAY_IF_OUTRANKED: Duration = Duration::from_secs(5);
 /// Longest wait for a former owner that is alive but does not claim the name.
 const HEAD_START_MAX: Duration = Duration::from_secs(60);
 
@@ -52,7 +54,8 @@ impl Turns {
         }
         let number = |version: Option<Version>| version.map_or(0, |version| version.0);
         let missing = number(seen.head).saturating_sub(number(seen.received)).min(MISSING_VERSIONS_MAX);
-        Turn::Claim(DELAY_PER_MISSING_VERSION * u32::try_from(missing).unwrap_or(u32::MAX))
+        let rank = if seen.is_outranked { DELAY_IF_OUTRANKED } else { Duration::ZERO };
+        Turn::Claim(rank + DELAY_PER_MISSING_VERSION * u32::try_from(missing).unwrap_or(u32::MAX))
     }
 
     fn defers(&mut self, now: Duration, seen: &Seen) -> bool {

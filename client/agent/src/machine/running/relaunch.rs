@@ -22,10 +22,21 @@ impl Running {
             Event::Seen(Some(seen), _) if seen.epoch == self.own.epoch => {
                 self.own.saves.is_overtaken |= self.own.saves.version != seen.head;
                 self.own.saves.version = seen.head;
-                self.choose_state(context, from);
+                match self.exhausted {
+                    Some(_) => context.act(Action::Review),
+                    None => self.choose_state(context, from),
+                }
             }
             Event::Seen(..) => return self.lost(context, format!("{} has another owner", context.memory.name)),
-            Event::Reviewed(history) => self.fall_back(context, from, &history),
+            Event::Reviewed(history) => match self.exhausted {
+                Some(_) if history.situation.is_last_resort && !context.memory.serving.has_served() => {
+                    let text = "the command has served on no standby either: restarting it here";
+                    context.say(Topic::Restarting, self.own.saves.version, text);
+                    self.choose_state(context, from);
+                }
+                Some(ended) => return self.leave_to_standbys(context, ended),
+                None => self.fall_back(context, from, &history),
+            },
             Event::WentBack(Some((version, print))) => {
                 self.stalled_since = None;
                 self.older = Some(version).filter(|_| from != From::Newest);

@@ -164,6 +164,7 @@ impl<'a> Words<'a> {
             ours: owner == Some("n1"),
             lease: None,
             former_owner: Default::default(),
+            is_outranked: false,
             is_synced: false,
             head: (!self.has("empty")).then(|| Version(self.number("imported").or(self.number("head")).unwrap_or(9))),
             received: None,
