@@ -18,6 +18,7 @@ mod patches;
 mod pauses;
 mod safety_pins;
 mod scrub;
+mod serving;
 mod state_origin;
 mod state_paths;
 mod stops;

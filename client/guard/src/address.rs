@@ -17,7 +17,7 @@ use cairn_client_protocol::fault::Cause;
 use cairn_client_protocol::lease::Moment;
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
-use nix::net::if_::if_nametoindex;
+use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::socket::SockaddrStorage;
 use rustix::thread::CapabilitySet;
 use tokio::sync::watch;
@@ -79,6 +79,18 @@ impl Address {
     /// Returns the name of the interface that gets the address.
     pub fn interface(self) -> io::Result<String> {
         self.choose(own_networks()?).map_err(io::Error::other)
+    }
+
+    /// Checks that the interface of the address is up and has a carrier. The error is a clause for messages.
+    pub fn check_link(self) -> Result<(), String> {
+        let ip = self.ip();
+        // Network managers remove the machine's own address from a link that is down.
+        let interface = self.interface().map_err(|_| format!("no interface is in the network of {ip}"))?;
+        let mut own = getifaddrs().into_iter().flatten().filter(|found| found.interface_name == interface);
+        match own.any(|found| found.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)) {
+            true => Ok(()),
+            false => Err(format!("the link of {interface}, which is in the network of {ip}, is down")),
+        }
     }
 
     fn choose(self, mut networks: Vec<(String, IpNet)>) -> Result<String, &'static str> {

@@ -50,6 +50,11 @@ pub struct Slice {
     pub tenant: Tenant,
 }
 
+/// Returns the processes of any unit, by its property `ControlGroup`.
+pub fn processes_of_unit(cgroup: &str) -> Vec<Pid> {
+    Cgroup::root_of_units(CGROUPS.as_ref()).join(cgroup.trim_start_matches('/')).processes()
+}
+
 fn parse_id(text: &str) -> Result<String, &'static str> {
     let is_own = text.starts_with("cairn_") && text.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
     is_own.then(|| text.into()).ok_or("Cairn has not created this slice")
@@ -80,9 +85,9 @@ impl Slice {
         Path::new(GATES).join(&self.id)
     }
 
-    /// Returns the file that names a volume outside the state, once a container of this run has written to it.
-    pub fn unsaved_volume_file(&self) -> PathBuf {
-        self.gate_file().with_extension("unsaved")
+    /// Returns the file in which the supervisor of this run reports to the agent.
+    pub fn findings_file(&self) -> PathBuf {
+        self.gate_file().with_extension("findings")
     }
 
     /// Returns the file that exists once the manager has completed the start of this run.
@@ -168,7 +173,7 @@ impl Enclosure for Slice {
 
     fn end_run(&self) -> io::Result<()> {
         // Either file may be missing.
-        let _ = [self.started_file(), self.unsaved_volume_file()].map(fs::remove_file);
+        let _ = [self.started_file(), self.findings_file()].map(fs::remove_file);
         Ok(())
     }
 

@@ -112,7 +112,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse)]
     pub(crate) fall_back: Duration,
     /// Time for which this machine's node may be down before the agent saves through another node and hands over to a
-    /// standby: 100ms to 24h, or never.
+    /// standby: 100ms to 24h, or never. With never, an application that serves no clients is not moved either.
     #[arg(long, value_name = "TIME|never", default_value = "10s")]
     pub(crate) hand_over_after: Every,
     /// Command to run when this node has become the owner, before the application starts. If it fails, the agent
@@ -134,6 +134,10 @@ pub struct RunArgs {
     /// it.
     #[arg(long, value_name = "COMMAND")]
     pub(crate) heartbeat: Option<String>,
+    /// Command that receives each takeover, each restart, and the beginning and the end of each alarm, as one line of
+    /// JSON on its standard input. The application never waits for it.
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) notify: Option<String>,
     /// Command that writes the running application's state to the path in CAIRN_SNAPSHOT. This snapshot is saved
     /// instead of a copy of PATH.
     #[arg(long, value_name = "COMMAND")]
@@ -170,6 +174,12 @@ impl RunArgs {
                 self.lease = LEASE_DEFAULT;
             }
         }
+    }
+
+    /// Returns the commands of all hooks.
+    pub fn hooks(&self) -> impl Iterator<Item = &String> {
+        let Self { on_claim, on_release, before_save, after_save, heartbeat, notify, snapshot, health, .. } = self;
+        [on_claim, on_release, before_save, after_save, heartbeat, notify, snapshot, health].into_iter().flatten()
     }
 
     /// Returns the way in which the state is read, or refuses flags that contradict it.

@@ -1,5 +1,5 @@
-//! User-supplied commands: the hooks around an ownership and around a save, the snapshot command and the health
-//! check. Each runs under `sh -c` with the application's environment variables.
+//! User-supplied commands: the hooks around an ownership and around a save, the snapshot command, the health
+//! check and the receiver of notices. Each runs under `sh -c` with the application's environment variables.
 
 use std::ffi::OsString;
 use std::fs;
@@ -18,7 +18,7 @@ use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -51,6 +51,8 @@ pub struct HookCommands {
     /// Runs after each save, even a failed one, and after each run of `before_save`.
     pub(super) after_save: Option<String>,
     pub(super) heartbeat: Option<String>,
+    /// Receives each notice on its standard input.
+    pub(super) notify: Option<String>,
     /// Whether the saves fail to reach the bucket of `--to`, which suppresses the heartbeat.
     pub(super) is_behind: Arc<AtomicBool>,
     /// Writes the state to `CAIRN_SNAPSHOT`.
@@ -108,7 +110,7 @@ impl Hooks {
             }
             Hook::OnRelease(released) => ("on-release", on_release, epoch(released)),
             Hook::BeforeSave => ("before-save", before_save, None),
-            Hook::Heartbeat(_) if self.commands.is_behind.load(Ordering::Relaxed) => return Ok(()),
+            Hook::Heartbeat(_) if self.is_behind() => return Ok(()),
             Hook::Heartbeat(saved) => ("heartbeat", heartbeat, Some(("CAIRN_SAVED", saved.to_string().into()))),
             Hook::AfterSave(saved) => {
                 let version = saved.map(|version| version.to_string()).unwrap_or_default();
@@ -116,11 +118,22 @@ impl Hooks {
             }
         };
         let Some(command) = command else { return Ok(()) };
-        let done = run(self, command, variable, HOOK_MAX).await;
+        let done = run(self, command, variable, None, HOOK_MAX).await;
         if matches!(hook, Hook::OnRelease(_)) {
             let _ = fs::remove_file(self.state.hidden(UNRELEASED));
         }
         done.map_err(|why| format!("the --{flag} command failed: {why}"))
+    }
+
+    /// Returns whether the saves fail to reach the bucket of `--to`.
+    pub(super) fn is_behind(&self) -> bool {
+        self.commands.is_behind.load(Ordering::Relaxed)
+    }
+
+    /// Passes one line to the command of `--notify`.
+    pub(super) async fn notify(&self, line: &str) -> Result<(), String> {
+        let Some(command) = &self.commands.notify else { return Ok(()) };
+        run(self, command, None, Some(line), HOOK_MAX).await
     }
 
     /// Runs the snapshot command and returns its output.
@@ -129,7 +142,7 @@ impl Hooks {
         let command = self.commands.snapshot.as_ref().ok_or_else(|| failed("it is not set".into()))?;
         let snapshot = Snapshot::new(&self.state)?;
         let path = snapshot.path();
-        run(self, command, Some(("CAIRN_SNAPSHOT", path.into())), SNAPSHOT_MAX).await.map_err(failed)?;
+        run(self, command, Some(("CAIRN_SNAPSHOT", path.into())), None, SNAPSHOT_MAX).await.map_err(failed)?;
         if fs::symlink_metadata(path).is_err() {
             return Err(failed("it wrote nothing to the path in CAIRN_SNAPSHOT".into()));
         }
@@ -140,13 +153,13 @@ impl Hooks {
     pub(super) async fn check_health(&self) -> Result<(), String> {
         let Some((command, limit)) = &self.commands.health else { return Ok(()) };
         let paused = self.paused.total();
-        let checked = run(self, command, None, *limit).await;
+        let checked = run(self, command, None, None, *limit).await;
         if checked.is_ok() || self.paused.total() == paused {
             return checked;
         }
         // The check may have a time-out of its own, so it gets one more chance after the pause.
         unpaused(&self.paused, AFTER_PAUSE).await;
-        run(self, command, None, *limit).await
+        run(self, command, None, None, *limit).await
     }
 }
 
@@ -186,6 +199,7 @@ async fn run(
     hooks: &Hooks,
     command: &str,
     variable: Option<(&str, OsString)>,
+    input: Option<&str>,
     limit: Duration,
 ) -> Result<(), String> {
     let mut shell = Command::new("sh");
@@ -194,7 +208,8 @@ async fn run(
         shell.args(["-c", r#"cd -P "$0" 2>/dev/null; exec sh "$@""#]).arg(folder);
     }
     shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable).env_remove(GLOBAL_KEY_VARIABLE);
-    shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
+    shell.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
+    shell.stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     let mut child = shell.spawn().map_err(|error| error.to_string())?;
     let mut group = Group(child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw));
     let (mut errors, stderr) = (Vec::new(), child.stderr.take());
@@ -206,6 +221,10 @@ async fn run(
         }
     };
     let ended = async {
+        if let Some((mut stdin, input)) = child.stdin.take().zip(input) {
+            // The command need not read its input.
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
         tokio::pin!(reading);
         // A background process of the command may keep the pipe open, so do not wait for the pipe to close.
         let status = tokio::select! {

@@ -5,7 +5,8 @@
 //! - `args`, `program`: the flags; `linux`: implements the driver's traits with the modules below;
 //! - `signals`: turns signals into orders; `managed`: the agent under a cluster manager, which sends orders through a
 //!   socket;
-//! - `workload`: the processes that use the state; `hook`: user-supplied commands;
+//! - `application`: its `workload`, the processes that use the state, and the user's commands in `hook` and `notify`;
+//! - `disruptions`: finds out whether it serves; `findings`: the facts that only an engine or systemd knows;
 //! - `state`: the state path; `mark_file`: writes its mark; `anchor`: notices that the path leads elsewhere;
 //! - `capture`: reads the state into `staging`;
 //! - `volatile`: marks a state whose fsyncs have not reached its disk; `damage`: the write errors of that disk;
@@ -18,10 +19,13 @@
 //! agent's own sync receives makes the files volatile (R23), and ends the ownership without another save.
 
 mod anchor;
+pub mod application;
 pub mod args;
 pub mod bucket;
 mod capture;
 mod damage;
+mod disruptions;
+pub mod findings;
 mod hang;
 pub mod hook;
 pub mod linux;
@@ -30,6 +34,7 @@ pub mod managed;
 mod mark_file;
 mod nested;
 pub mod note;
+mod notify;
 mod peers;
 pub mod program;
 mod signals;
@@ -64,9 +69,11 @@ use rustix::process::Signal;
 use tokio::time::Duration;
 
 use crate::args::{OnOutage, RunArgs};
+use application::Application;
 use bucket::session::{self, Session};
+use findings::InstallationWatch;
 use hook::HookCommands;
-use linux::{Application, End, run_agent};
+use linux::{End, run_agent};
 use local_node::Home;
 use note::Notes;
 use signals::Signals;
@@ -79,8 +86,13 @@ pub use managed::{attend, order};
 /// How long the final save is retried if `--timeout` is not given.
 const LAST_SAVE_MAX: Duration = Duration::from_secs(30);
 
-/// Runs `cairn run`, and returns its exit code.
-pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Report>> {
+/// Runs `cairn run`, and returns its exit code. The files of an application that `has_containers` keep their numeric owners.
+pub fn run(
+    globals: &Globals,
+    args: RunArgs,
+    has_containers: bool,
+    installation: InstallationWatch,
+) -> LocalBoxFuture<'_, Result<u8, Report>> {
     Box::pin(async move {
         args.program.check(args.lease)?;
         args.program.check_rights()?;
@@ -96,7 +108,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         }
         let mut signals = Signals::listen().map_err(Report::io("cannot handle signals"))?;
         let owner = args.owner.or_else(|| args.program.owner()).unwrap_or_default();
-        let owner = if args.program.has_containers() { owner.keeping_numbers() } else { owner };
+        let owner = if has_containers { owner.keeping_numbers() } else { owner };
         let program = Program {
             folder,
             stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
@@ -111,7 +123,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         if !program.slice.as_ref().is_some_and(Slice::is_managed) {
             descendants::adopt().map_err(|error| Report::io("cannot become a subreaper")(error.into()))?;
         }
-        let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, snapshot, .. } = args;
+        let RunArgs { on_claim, on_release, before_save, after_save, heartbeat, notify, snapshot, .. } = args;
         let health = args.health.map(|command| (command, args.health_every));
         let hooks = HookCommands {
             on_claim,
@@ -119,6 +131,7 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
             before_save,
             after_save,
             heartbeat,
+            notify,
             snapshot,
             health,
             ..HookCommands::default()
@@ -152,7 +165,13 @@ pub fn run(globals: &Globals, args: RunArgs) -> LocalBoxFuture<'_, Result<u8, Re
         };
         let terms = save_terms(&args.copies, args.bucket.retention_in_cluster());
         let config = AgentConfig { name: args.name, settings, lease: Some(args.lease), terms };
-        let mut application = Application { workload: program, hooks, pause_max: args.pause_max, owner };
+        let mut application = Application {
+            workload: program,
+            hooks,
+            pause_max: args.pause_max,
+            owner,
+            installation: Some(installation),
+        };
         let Some(store) = args.bucket.store() else {
             return run_in_cluster(globals, &config, &application, &state, &mut signals).await;
         };
@@ -247,12 +266,14 @@ async fn run_on_node(
         // The command must be able to write its first state into the empty directory.
         application.owner.give_folder(state.path()).map_err(Fault::from)?;
     }
-    let agent = async |signals: &mut Signals| {
-        Box::pin(run_agent(config.clone(), application.clone(), (home, state.clone(), notes), signals)).await
+    let agent = async |signals: &mut Signals, follows_other_machine| {
+        let mut config = config.clone();
+        config.settings.follows_other_machine = follows_other_machine;
+        Box::pin(run_agent(config, application.clone(), (home, state.clone(), notes), signals)).await
     };
     match bucket {
         Some(bucket) => bucket.run(signals, agent).await,
-        None => agent(signals).await,
+        None => agent(signals, false).await,
     }
 }
 

@@ -5,6 +5,7 @@ mod files;
 mod scrub;
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use cairn_client_agent::host::{Clock, Hook, Host, MachineStep, Processes, StateF
 use cairn_client_agent::machine::{Capture, Event, Exit, Held, KnownCluster, Left, Machine, Mark, Note, Topic};
 use cairn_client_files::replaced::{self, Replaced};
 use cairn_client_files::tree::Owner;
-use cairn_client_guard::child::Program;
 use cairn_client_guard::pauser::PausedTime;
+use cairn_client_protocol::api::apps::Disruption;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::{Cause, Fault};
 use cairn_client_protocol::lease::{Alarm, Moment, Term};
@@ -36,11 +37,13 @@ use super::capture::cutter::CaptureSetup;
 use super::capture::log_thread::LogThread;
 use super::capture::method::{self, CaptureMethod, Context};
 use super::damage::Damage;
+use super::disruptions::Disruptions;
 use super::hang::HangWatch;
-use super::hook::{HookCommands, Hooks};
+use super::hook::Hooks;
 use super::local_node::{Home, guard_lock};
 use super::mark_file::MarkFile;
 use super::note::Notes;
+use super::notify::Notifier;
 use super::peers::Peers;
 use super::staging::StagingArea;
 use super::state::StatePath;
@@ -48,19 +51,7 @@ use super::status::StatusReporter;
 use super::volatile::VolatileMarker;
 use super::workload::{Launch, Workload};
 use crate::anchor::UNCOVER_HINT;
-
-/// The application that an agent runs. Under a cluster manager, it is the default: there is none.
-#[derive(Clone, Default)]
-pub struct Application<W = Program> {
-    /// The processes that use the state.
-    pub workload: W,
-    /// The user's hooks.
-    pub hooks: HookCommands,
-    /// Longest pause of the command.
-    pub pause_max: Duration,
-    /// The user and group that own a loaded state.
-    pub owner: Owner,
-}
+use crate::application::Application;
 
 /// The way in which an agent has ended without a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +91,7 @@ pub async fn run_agent(
     (home, state, notes): (&Home, StatePath, Notes),
     orders: &mut dyn Orders,
 ) -> Result<End, Report> {
-    let Application { workload, hooks, pause_max, owner } = application;
+    let Application { workload, pause_max, .. } = &application;
     let client = home.client(REQUEST_MAX).await?;
     let peers = Peers::new(home.cluster, client.clone());
     let paused = Arc::<PausedTime>::default();
@@ -112,7 +103,7 @@ pub async fn run_agent(
         damage: damage.clone(),
         spool: Arc::clone(&staging),
         capture: config.settings.capture,
-        pause_max,
+        pause_max: *pause_max,
         paused: Arc::clone(&paused),
         has_command: workload.is_visible(),
         is_server: workload.is_server(),
@@ -141,12 +132,15 @@ pub async fn run_agent(
         context.hangs.clone(),
         &config,
         &state,
-        &workload,
+        &application,
         context.reader.pauser(),
         Arc::downgrade(&method),
     );
     status.add_moved_aside(replaced::copies(state.path()));
+    let Application { workload, hooks, owner, .. } = application;
     let host = LinuxHost {
+        disruptions: Disruptions::new(&workload),
+        notifier: hooks.notify.is_some().then(|| Notifier::new(config.name.clone(), home.node.clone())),
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), home, paused),
         context,
         method,
@@ -173,7 +167,11 @@ pub async fn run_agent(
         never = host.context.hangs.keep_probing() => match never {},
         never = host.context.client.learn_endpoints(&home.node), if !is_managed => match never {},
         never = host.peers.keep_learning(&home.node) => match never {},
+        never = host.keep_notifying() => match never {},
     };
+    if let Some(notifier) = &host.notifier {
+        notifier.flush(&host.hooks).await;
+    }
     // A patch that ended with this process would leave the path torn.
     host.context.output.until_idle().await;
     mark_copy(&host).await;
@@ -205,6 +203,8 @@ struct LinuxHost<'a, W> {
     workload: W,
     staging: Arc<StagingArea>,
     hooks: Hooks,
+    disruptions: Disruptions,
+    notifier: Option<Notifier>,
     notes: Notes,
     status: StatusReporter,
     is_standby: bool,
@@ -219,6 +219,13 @@ impl<W: Workload> LinuxHost<'_, W> {
     fn set_durable(&self) {
         if let Err(fault) = self.damage.check().and_then(|()| self.volatile.set(false)) {
             tracing::warn!("{fault}: the next agent here starts from the newest version");
+        }
+    }
+
+    async fn keep_notifying(&self) -> Infallible {
+        match &self.notifier {
+            Some(notifier) => notifier.run(&self.hooks, &self.context.client).await,
+            None => std::future::pending().await,
         }
     }
 
@@ -295,6 +302,7 @@ impl<W: Workload> Host for LinuxHost<'_, W> {
         }
         self.status.update(step.machine);
         self.notify(step.machine);
+        self.notifier.iter().for_each(|notifier| notifier.observe(step.machine));
         self.workload.observe(step);
     }
 }
@@ -345,6 +353,10 @@ impl<W: Workload> Processes for LinuxHost<'_, W> {
 
     fn unreleased(&self) -> Option<Epoch> {
         self.hooks.unreleased()
+    }
+
+    async fn next_disruption(&self, known: Option<Disruption>) -> Option<Disruption> {
+        self.disruptions.next(known, self.method.fsyncs()).await
     }
 
     async fn check_health(&self) -> Result<(), String> {

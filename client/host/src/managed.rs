@@ -25,7 +25,8 @@ use futures::future::LocalBoxFuture;
 
 use super::note::Notes;
 use super::state::StatePath;
-use crate::linux::{Application, run_agent};
+use crate::application::Application;
+use crate::linux::run_agent;
 use crate::managed::args::AttendArgs;
 use control::Control;
 

@@ -61,6 +61,10 @@ pub struct ProgramArgs {
     /// the cgroup's directory in CAIRN_CGROUP.
     #[arg(long)]
     pub cgroup: bool,
+    /// Writable mount of a container that need not be saved, such as a cache: a volume's name, a path of the host, or
+    /// the path of an anonymous volume in its container. Can be repeated.
+    #[arg(long, value_name = "MOUNT", value_parser = path())]
+    pub disposable: Vec<PathBuf>,
     /// Command to run. It must stay in the foreground, and receives CAIRN_NAME, CAIRN_EPOCH, CAIRN_VERSION,
     /// CAIRN_STATE and CAIRN_ENDPOINTS.
     #[arg(last = true, required = true, value_name = "CMD")]
@@ -70,7 +74,7 @@ pub struct ProgramArgs {
 impl ProgramArgs {
     /// Checks that the application could start, so that a mistake shows before the name is claimed.
     pub fn check(&self, lease: Duration) -> Result<(), Report> {
-        self.command.first().map(|program| check_program(program)).transpose()?;
+        self.command.first().map(|program| find_program(program)).transpose()?;
         if self.address.len() > ADDRESSES_MAX {
             let message = format!("an application has at most {ADDRESSES_MAX} addresses");
             return Err(Report::invalid(message, "omit some --address"));
@@ -133,6 +137,11 @@ impl ProgramArgs {
             command.extend(self.compose.into_iter().flat_map(|dir| ["--compose".into(), dir.into()]));
             command.extend(self.unit.map(|unit| format!("--unit={unit}").into()));
             command.extend(self.address.iter().map(|address| format!("--address={}", address.ip()).into()));
+            command.extend(
+                self.disposable
+                    .iter()
+                    .map(|mount| [OsStr::new("--disposable="), mount.as_ref()].into_iter().collect()),
+            );
             command.push("--".into());
         }
         command.extend(self.command);
@@ -154,12 +163,22 @@ pub fn starts_containers(command: &[OsString]) -> bool {
         && words.skip_while(|word| !is_any(word, &ENGINES)).any(|word| ["run", "start", "up"].contains(&word))
 }
 
+/// Returns whether a program is the client of a container engine.
+pub fn is_engine(program: &Path) -> bool {
+    ENGINES.iter().any(|name| program.ends_with(name))
+}
+
 /// Returns whether these processes are only a script that waits for containers. An application that runs containers
 /// for its own work, such as a build server, is more than that.
-pub(super) fn is_container_script(processes: &[Pid]) -> bool {
+pub fn is_container_script(processes: &[Pid]) -> bool {
     let processes = processes.iter().map(|pid| Process::of(pid.as_raw_nonzero()));
     let mut starts_any = false;
     for process in processes.filter(|process| !is_wrapper(process)) {
+        // Podman's monitor stays behind for a container in another cgroup.
+        if process.name().is_some_and(|name| name == "conmon") {
+            starts_any = true;
+            continue;
+        }
         let Some(engine) = process.name().filter(|name| ENGINES.contains(&name.as_str())) else { return false };
         starts_any |= starts_containers(&[
             engine.into(),
@@ -207,8 +226,8 @@ fn unusable(address: Address, why: &str) -> Report {
     Report::invalid(format!("cannot use the address {}: {why}", address.ip()), hint)
 }
 
-/// Checks that `program` exists and is executable.
-fn check_program(program: &OsStr) -> Result<(), Report> {
+/// Returns the file of a program, after checking that it is executable.
+pub fn find_program(program: &OsStr) -> Result<PathBuf, Report> {
     let hint = "put the command after --, and give its path if it is not on PATH";
     // Like `exec`, search `PATH` only for a bare name.
     let named = Path::new(program);
@@ -217,7 +236,11 @@ fn check_program(program: &OsStr) -> Result<(), Report> {
         return Err(Report::invalid(format!("cannot find the program {}", program.display()), hint));
     };
     let executable = file.metadata().is_ok_and(|there| there.permissions().mode() & 0o111 != 0);
-    if executable { Ok(()) } else { Err(Report::invalid(format!("{} is not executable", program.display()), hint)) }
+    if executable {
+        Ok(file.into())
+    } else {
+        Err(Report::invalid(format!("{} is not executable", program.display()), hint))
+    }
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use cairn_client_agent::driver::AgentConfig;
 use cairn_client_agent::machine::{Machine, Observed, Status};
+use cairn_client_guard::address::Address;
 use cairn_client_guard::pauser::CurrentPauser;
-use cairn_client_protocol::api::apps::{Mode, Verification};
+use cairn_client_protocol::api::apps::{Disruption, Mode, Readiness, Verification};
 use cairn_client_protocol::lease::Moment;
 use cairn_client_protocol::status_file::{
     Activity, AgentStatus, Evidence, HEARTBEAT, PathProblem, Setup, StatusFile,
@@ -22,11 +23,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::capture::method::CaptureMethod;
+use super::disruptions::lost_link;
+use super::findings::{Findings, Installation, InstallationWatch};
 use super::hang::HangWatch;
 use super::program::{UNFENCED, is_container_script};
 use super::state::StatePath;
 use super::sync_habit::SyncHabit;
 use super::workload::Workload;
+use crate::application::Application;
 
 /// Shortest interval between two writes. Under `--sync`, each fsync changes the status.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -54,7 +58,11 @@ struct StatusWriter {
     setup: Setup,
     /// The processes of a command that may yet turn out to start containers.
     suspect: Option<CurrentPauser>,
-    unsaved_volume_file: Option<PathBuf>,
+    findings_file: Option<PathBuf>,
+    installation: Option<InstallationWatch>,
+    addresses: Vec<Address>,
+    /// The result of the last heartbeat's check of their links.
+    lost_link: Option<String>,
 }
 
 #[derive(Clone, Default)]
@@ -70,6 +78,7 @@ struct Facts {
 struct MachineFacts {
     saves: Status,
     command: Observed,
+    disruption: Option<Disruption>,
     epoch: Option<Epoch>,
     received: Option<Version>,
 }
@@ -80,10 +89,11 @@ impl StatusReporter {
         hangs: HangWatch,
         config: &AgentConfig,
         state: &StatePath,
-        workload: &impl Workload,
+        application: &Application<impl Workload>,
         pauser: CurrentPauser,
         method: Weak<dyn CaptureMethod>,
     ) -> Self {
+        let Application { workload, hooks, installation, .. } = application;
         let mut writer = StatusWriter {
             spool: spool.into(),
             name: config.name.clone(),
@@ -97,14 +107,21 @@ impl StatusReporter {
             setup: Setup {
                 mode: Some(config.settings.capture.into()),
                 allows_single_copy: config.settings.allows_single_copy,
+                notifies: hooks.notify.is_some(),
                 ..workload.setup()
             },
             suspect: workload.has_only_descendants().then_some(pauser),
-            unsaved_volume_file: workload.unsaved_volume_file(),
+            findings_file: workload.findings_file(),
+            installation: installation.clone(),
+            addresses: workload.addresses().into(),
+            lost_link: lost_link(workload.addresses()),
         };
         writer.write_or_warn(Facts::default());
         let writer = Arc::new(Mutex::new(writer));
         let (facts, changes) = watch::channel(Facts::default());
+        if let Some(installation) = installation {
+            tokio::spawn(rewrite_at_changes(installation.clone(), facts.clone()));
+        }
         tokio::spawn(keep_writing(Arc::downgrade(&writer), changes, hangs));
         Self { facts, _writer: writer }
     }
@@ -123,6 +140,7 @@ impl StatusReporter {
         let now = MachineFacts {
             saves: machine.status(),
             command: machine.observed(),
+            disruption: machine.disruption(),
             epoch,
             received: machine.received(),
         };
@@ -130,10 +148,20 @@ impl StatusReporter {
     }
 }
 
+/// Makes each change of the installation a change of the facts, until their writer has ended.
+async fn rewrite_at_changes(mut installation: InstallationWatch, facts: watch::Sender<Facts>) {
+    loop {
+        tokio::select! {
+            Ok(()) = installation.changed() => facts.send_modify(|_| {}),
+            () = facts.closed() => return,
+        }
+    }
+}
+
 /// Rewrites the file until the reporter is dropped.
 async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Receiver<Facts>, hangs: HangWatch) {
     let mut heartbeat_at = Instant::now() + HEARTBEAT;
-    while !matches!(timeout_at(heartbeat_at, changes.changed()).await, Ok(Err(_))) {
+    while !matches!(timeout_at(heartbeat_at, changes.changed()).await, Ok(Err(_))) && writer.strong_count() > 0 {
         let is_heartbeat = heartbeat_at <= Instant::now();
         if is_heartbeat {
             heartbeat_at = Instant::now() + HEARTBEAT;
@@ -148,6 +176,7 @@ async fn keep_writing(writer: Weak<Mutex<StatusWriter>>, mut changes: watch::Rec
             if is_heartbeat {
                 writer.check_fenced();
                 writer.check_covered();
+                writer.lost_link = lost_link(&writer.addresses);
             }
             writer.write_or_warn(facts);
         };
@@ -195,7 +224,14 @@ impl StatusWriter {
     }
 
     fn status(&self, facts: Facts) -> AgentStatus {
-        let MachineFacts { saves, command, epoch, received } = facts.machine;
+        let MachineFacts { saves, command, disruption, epoch, received } = facts.machine;
+        let installation = self.installation.as_ref().and_then(|watch| watch.borrow().clone());
+        let is_unfenced = self.setup.is_unfenced || installation.as_ref().is_some_and(|it| it.is_unfenced);
+        let readiness = installation.map(|Installation { obstacle, release, .. }| Readiness {
+            obstacle: self.lost_link.clone().or(obstacle),
+            release,
+            has_given_up: command.has_given_up,
+        });
         let moved_aside = facts.moved_aside.iter().rfind(|path| path.symlink_metadata().is_ok());
         let problem = self.is_covered.then_some(PathProblem::Covered).or(command.path_problem);
         let now = views::wall_now();
@@ -222,7 +258,7 @@ impl StatusWriter {
                 is_managed: command.is_managed,
                 is_exiting: command.is_exiting,
                 takeover: command.takeover,
-                starts: None,
+                starts: Some(command.starts),
             }),
             evidence: Evidence {
                 proof: saves.proof.map(|proof| (proof.version, wall(proof.until))),
@@ -230,12 +266,12 @@ impl StatusWriter {
                 moved_aside: moved_aside.map(|path| path.display().to_string()),
                 path_problem: problem.map(|problem| (problem, self.state.path().display().to_string())),
                 rarely_syncs: self.sync_habit.is_rare(),
-                unsaved_volume: self.unsaved_volume_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok()),
+                unsaved_volume: Findings::read(self.findings_file.as_deref()).unsaved_mounts,
                 verification: Some(facts.verification),
-                disruption: None,
-                readiness: None,
+                disruption,
+                readiness,
             },
-            setup: self.setup.clone(),
+            setup: Setup { is_unfenced, ..self.setup.clone() },
         }
     }
 }

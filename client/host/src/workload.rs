@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_client_agent::host::{GuardedCommand, MachineStep};
 use cairn_client_agent::machine::Note;
+use cairn_client_guard::address::Address;
 use cairn_client_guard::child::{GuardedChild, Program};
 use cairn_client_guard::pauser::CurrentPauser;
 use cairn_client_mount::SizeLimit;
@@ -68,9 +69,14 @@ pub trait Workload {
         false
     }
 
-    /// Returns the file that names a volume outside the state, once the processes have written to it.
-    fn unsaved_volume_file(&self) -> Option<PathBuf> {
+    /// Returns the file with the [findings](crate::findings::Findings) of its supervisor, if it has one.
+    fn findings_file(&self) -> Option<PathBuf> {
         None
+    }
+
+    /// Returns the addresses that follow it.
+    fn addresses(&self) -> &[Address] {
+        &[]
     }
 
     /// Returns the size beyond which a mount refuses the processes' writes.
@@ -133,7 +139,11 @@ impl Workload for Program {
         self.slice.is_none()
     }
 
-    fn unsaved_volume_file(&self) -> Option<PathBuf> {
-        Some(self.slice.as_ref()?.unsaved_volume_file())
+    fn findings_file(&self) -> Option<PathBuf> {
+        Some(self.slice.as_ref()?.findings_file())
+    }
+
+    fn addresses(&self) -> &[Address] {
+        &self.addresses
     }
 }

@@ -33,8 +33,9 @@ use cairn_client_agent::driver::REQUEST_MAX;
 use cairn_client_agent::machine::Held;
 use cairn_client_files::replaced;
 use cairn_client_files::tree::Owner;
+use cairn_client_host::application::Application;
 use cairn_client_host::hook::HookCommands;
-use cairn_client_host::linux::{Application, End, run_agent};
+use cairn_client_host::linux::{End, run_agent};
 use cairn_client_host::local_node::Home;
 use cairn_client_host::note::Notes;
 use cairn_client_host::state::StatePath;
@@ -159,6 +160,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
         hooks: HookCommands::default(),
         pause_max: spec.parameters.pause_max,
         owner: Owner::default().keeping_numbers(),
+        installation: None,
     };
     let notes = Notes::new(spec.name.clone(), globals.output);
     let mut orders = plugin.orders();

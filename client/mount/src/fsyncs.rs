@@ -50,6 +50,11 @@ impl Fsyncs {
         lock(&self.queue).newest_ticket
     }
 
+    /// Returns the ticket of the fsync that has waited longest.
+    pub fn oldest_waiting(&self) -> Option<u64> {
+        lock(&self.queue).waiting.keys().next().copied()
+    }
+
     /// Replies with success to the fsyncs that `ticket` covers.
     pub fn complete(&self, ticket: u64) {
         self.answer(ticket, Ok(()));

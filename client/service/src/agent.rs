@@ -1,4 +1,6 @@
-//! The part of `cairn run` that needs a container engine, before and between the runs of `supervise`.
+//! The part of `cairn run` that needs a container engine or systemd, before and between the runs of `supervise`.
+
+use std::future::pending;
 
 use cairn_client_host::args::RunArgs;
 use cairn_client_host::state::StatePath;
@@ -6,21 +8,31 @@ use cairn_client_terminal::globals::Globals;
 use cairn_client_terminal::report::Report;
 
 use crate::compose::prevent_second_copies;
-use crate::run_command::RunCommand;
+use crate::installation::Inspector;
+use crate::unit::Unit;
+use crate::unit::containers::Containers;
 
 /// Runs `cairn run`, and returns its exit code.
 pub async fn run_agent(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
-    if args.program.container {
-        // A mistake must show before the name is claimed.
-        RunCommand::parse(&args.program.command)?;
-    }
     // The agent reports an unusable path.
     let slice = StatePath::absolute(&args.state).ok().and_then(|state| args.program.slice(&args.name, &state));
+    // A mistake in a container's command shows here, before the name is claimed.
+    let (inspections, installation) = Inspector::start(&args, slice.clone())?;
+    let has_containers = match &args.program.unit {
+        // The start of the unit reports a failure of systemd.
+        Some(unit) => Unit(unit.clone()).command().await.is_ok_and(|it| Containers::of(&it) != Containers::None),
+        None => args.program.has_containers(),
+    };
     let project = args.program.compose.clone().zip(slice);
-    let agent = cairn_client_host::run(globals, args);
-    let Some((dir, slice)) = project else { return agent.await };
+    let second_copies = async {
+        match &project {
+            Some((dir, slice)) => prevent_second_copies(dir, slice).await,
+            None => pending().await,
+        }
+    };
     tokio::select! {
-        ended = agent => ended,
-        never = prevent_second_copies(&dir, &slice) => match never {},
+        ended = cairn_client_host::run(globals, args, has_containers, installation) => ended,
+        never = inspections => match never {},
+        never = second_copies => match never {},
     }
 }

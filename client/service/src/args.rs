@@ -41,9 +41,10 @@ pub struct AddArgs {
     /// Print the files, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Use the newest version even if the files on this machine are much larger.
+    /// Use the newest version even if the files on this machine are much larger, and --address even if another machine
+    /// replies for it.
     ///
-    /// If they are over twice as large and at least 64 MiB larger, the command otherwise asks at a terminal, and exits
+    /// If the files are over twice as large and at least 64 MiB larger, the command otherwise asks at a terminal, and exits
     /// with 4 without one. The unit does not get this flag.
     #[arg(long)]
     pub(crate) yes: bool,
@@ -70,6 +71,11 @@ fn for_service(arg: clap::Arg) -> clap::Arg {
 
 fn default_of(id: &str) -> Option<&'static str> {
     DEFAULTS.into_iter().find_map(|(known, value)| (known == id).then_some(value))
+}
+
+/// Returns whether a flag of the agent only repeats a default of `cairn service add`.
+pub(crate) fn is_default(typed: &OsStr) -> bool {
+    DEFAULTS.iter().any(|(id, value)| flag(&id.replace('_', "-"), value) == typed)
 }
 
 impl AddArgs {
@@ -111,6 +117,9 @@ pub struct SuperviseArgs {
     /// The agent's --address.
     #[arg(long)]
     pub(crate) address: Vec<IpAddr>,
+    /// The agent's --disposable.
+    #[arg(long)]
+    pub(crate) disposable: Vec<PathBuf>,
     /// A command that runs a container.
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,

@@ -11,14 +11,16 @@ mod starters;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use cairn_client_files::folder_of;
 use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
+use crate::coverage::{Declared, Source};
 use crate::engine::{Engine, GATE_TARGET, LABEL};
 use crate::files::Generated;
 use crate::tool::Tool;
@@ -78,7 +80,37 @@ fn source_of(mount: &Value) -> Option<(&str, bool)> {
     }
 }
 
+/// Returns the path in the container of a bind mount or a volume. A mount of another type has none.
+fn target_of(mount: &Value) -> Option<&str> {
+    match (mount.as_str(), mount.get("type").and_then(Value::as_str)) {
+        (Some(short), _) => short.split(':').nth(1).or(Some(short)),
+        (None, None | Some("bind" | "volume")) => mount.get("target")?.as_str(),
+        (None, Some(_)) => None,
+    }
+}
+
 impl Config {
+    /// Returns the services that `compose up` starts.
+    fn active_services(&self) -> impl Iterator<Item = (&String, &Service)> {
+        self.services.iter().filter(|(_, service)| service.profiles.is_none())
+    }
+
+    /// Restores the spelling of each target, by which Compose merges the override.
+    fn take_targets_of(&mut self, raw: &Self) {
+        for (service, raw) in self.services.iter_mut().filter_map(|(name, it)| Some((it, raw.services.get(name)?))) {
+            for (mount, raw) in service.volumes.iter_mut().zip(&raw.volumes) {
+                if let Some((target, raw)) = mount.get_mut("target").zip(raw.get("target")) {
+                    target.clone_from(raw);
+                }
+            }
+        }
+    }
+
+    /// Returns the name that the engine has for a volume.
+    fn volume_name(&self, key: &str) -> String {
+        self.volumes.get(key).and_then(|volume| volume.name.clone()).unwrap_or_else(|| format!("{}_{key}", self.name))
+    }
+
     fn sources(&self) -> impl Iterator<Item = &str> {
         let mounts = self.services.values().flat_map(|service| &service.volumes);
         mounts.filter_map(source_of).filter_map(|(source, is_writable)| is_writable.then_some(source))
@@ -87,9 +119,9 @@ impl Config {
     fn moved_volumes(&self, site: &Site) -> BTreeMap<String, String> {
         let keys = self.sources().filter(|source| is_volume_name(source) && site.takes_volumes(self.sources()));
         let original = |key: &str| {
-            let Volume { name, driver, driver_opts } = self.volumes.get(key)?;
+            let Volume { driver, driver_opts, .. } = self.volumes.get(key)?;
             let is_plain = driver.as_ref().is_none_or(|driver| driver == "local") && driver_opts.is_none();
-            is_plain.then(|| name.clone().unwrap_or_else(|| format!("{}_{key}", self.name)))
+            is_plain.then(|| self.volume_name(key))
         };
         keys.filter_map(|key| Some((key.into(), original(key)?))).collect()
     }
@@ -100,10 +132,13 @@ impl Config {
         let replace = |mount: &Value| {
             let (key, is_writable) = source_of(mount).filter(|(key, _)| moved.contains_key(*key))?;
             let mut replaced = mount.clone();
+            // Compose 2 would clean this target in the short syntax, and then keep both mounts.
+            let is_unclean = |target: &str| target.split('/').skip(1).any(|part| matches!(part, "" | "." | ".."));
+            let needs_long_syntax = !self.is_compose_1 && target_of(mount).is_some_and(is_unclean);
             match &mut replaced {
                 Value::String(short) => short.replace_range(..key.len(), &site.volume(key)),
                 // In the long syntax, Compose 1 gives a new container the volume of the former one.
-                long if long.pointer("/volume/subpath").is_none() => {
+                long if long.pointer("/volume/subpath").is_none() && !needs_long_syntax => {
                     let mode = if is_writable { "rw" } else { "ro" };
                     let copy = if long.pointer("/volume/nocopy") == Some(&json!(true)) { ",nocopy" } else { "" };
                     *long = format!("{}:{}:{mode}{copy}", site.volume(key), long.get("target")?.as_str()?).into();
@@ -133,6 +168,10 @@ impl Config {
 impl Project {
     pub(crate) async fn read(dir: &Path) -> Result<Self, Report> {
         let dir = std::path::absolute(dir).map_err(Report::io("cannot find the project"))?;
+        if dir.is_file() {
+            let hint = format!("pass the project's directory: --compose {}", folder_of(&dir).display());
+            return Err(Report::invalid(format!("{} is a file", dir.display()), hint));
+        }
         let files = Sources::find(&dir)?;
         let engine = Engine(Tool::new("docker"));
         let compose = find_compose(&engine).await?.in_folder(dir.clone());
@@ -146,6 +185,8 @@ impl Project {
                 files.variable("COMPOSE_PROJECT_NAME").or_else(|| real.file_name()?.to_str()).unwrap_or_default();
             config.name =
                 name.to_lowercase().replace(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it), "");
+        } else if let Ok(text) = compose.with(CONFIG).with(["--no-normalize"]).read().await {
+            config.take_targets_of(&serde_yaml_ng::from_str(&text).unwrap_or_default());
         }
         Ok(Self { engine, compose, files, config })
     }
@@ -158,6 +199,41 @@ impl Project {
     /// Returns the volumes that move into the state: their keys, with the names that the engine has for them.
     pub(crate) fn moved_volumes(&self, site: &Site) -> BTreeMap<String, String> {
         self.config.moved_volumes(site)
+    }
+
+    /// Returns the images of its services. Those that each machine builds itself come second.
+    pub(crate) fn images(&self) -> [Vec<&str>; 2] {
+        let of = |is_built| {
+            let services = self.config.active_services().filter(|(_, service)| service.build.is_some() == is_built);
+            services.filter_map(|(_, service)| service.image.as_deref()).collect()
+        };
+        [of(false), of(true)]
+    }
+
+    /// Returns what each of its services mounts.
+    pub(crate) fn declared_mounts(&self, site: &Site) -> Vec<Declared> {
+        let moved = self.moved_volumes(site);
+        let mount = |mount: &Value| {
+            let is_anonymous_writable = mount.get("read_only") != Some(&json!(true));
+            let (text, is_writable) =
+                source_of(mount).map_or((None, is_anonymous_writable), |(text, it)| (Some(text), it));
+            let source = match Source::declared(text, |key| moved.contains_key(key), self.dir()) {
+                Source::Volume(key) => Source::Volume(self.config.volume_name(&key)),
+                other => other,
+            };
+            Some((target_of(mount)?.into(), is_writable.then_some(source)))
+        };
+        let declared = |(name, service): (&String, &Service)| Declared {
+            user: name.clone(),
+            image: service.image.clone(),
+            mounts: service.volumes.iter().filter_map(mount).collect(),
+        };
+        self.config.active_services().map(declared).collect()
+    }
+
+    /// Returns the files that describe it, including one that may not exist.
+    pub(crate) fn inputs(&self) -> Vec<PathBuf> {
+        [self.own_files(), vec![self.dir().join(".env")]].concat()
     }
 
     pub(crate) fn warning(&self) -> Option<String> {
@@ -195,9 +271,7 @@ impl Project {
 
     /// Pulls or builds the missing images, so that a takeover needs neither.
     pub(crate) async fn fetch_images(&self) -> Result<(), Report> {
-        for (name, Service { image, build, .. }) in
-            self.config.services.iter().filter(|(_, it)| it.profiles.is_none())
-        {
+        for (name, Service { image, build, .. }) in self.config.active_services() {
             if image.is_none() || !self.engine.has_image(image.as_deref().unwrap_or_default()).await {
                 self.compose.with([if build.is_some() { "build" } else { "pull" }, name]).slow().run().await?;
             }
@@ -209,6 +283,11 @@ impl Project {
     pub(crate) async fn start(&self, site: &Site) -> Result<(), Report> {
         self.gate_files(site).await?.iter().try_for_each(Generated::write)?;
         self.with_override(&["up", "--detach", "--force-recreate"]).await
+    }
+
+    /// Starts the containers that have waited for another one to become healthy.
+    pub(crate) async fn complete_start(&self) -> Result<(), Report> {
+        self.with_override(&["up", "--detach", "--no-recreate"]).await
     }
 
     pub(crate) async fn stop(&self) -> Result<(), Report> {
@@ -232,6 +311,14 @@ async fn find_compose(engine: &Engine) -> Result<Tool, Report> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn target_with_a_slash_at_its_end_keeps_the_long_syntax() {
+        let text = "{ services: { db: { volumes: [{ type: volume, source: data, target: /db/ }] } }, volumes: { data: {} } }";
+        let overrides = serde_yaml_ng::from_str::<Config>(text).unwrap().overrides(&Site::example(), "parent");
+        let expected = json!({ "type": "volume", "source": "cairn_db_data", "target": "/db/" });
+        assert_eq!(overrides["services"]["db"]["volumes"][0], expected);
+    }
 
     #[test]
     fn written_local_volume_moves_for_all_its_services() {

@@ -1,12 +1,14 @@
 //! Docker and Podman, through their command lines.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use cairn_client_guard::slice::Slice;
 use cairn_client_terminal::report::Report;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::tool::Tool;
 
@@ -25,19 +27,48 @@ pub(crate) struct Engine(pub(crate) Tool);
 pub(crate) struct Container {
     pub(crate) id: String,
     name: String,
-    image: String,
+    pub(crate) image: String,
     config: Config,
+    #[serde(default)]
+    pub(crate) host_config: HostConfig,
+    /// Number of restarts by its policy.
+    #[serde(default)]
+    pub(crate) restart_count: u64,
     pub(crate) state: State,
     pub(crate) mounts: Vec<Mount>,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(default, rename_all = "PascalCase")]
 pub(crate) struct State {
+    /// Docker also sets it while the container waits for a restart.
     pub(crate) running: bool,
+    pub(crate) restarting: bool,
+    pub(crate) started_at: String,
+    #[serde(alias = "Healthcheck")]
+    pub(crate) health: Option<Health>,
     /// Its first process, or 0.
     pub(crate) pid: i32,
     pub(crate) exit_code: i32,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Health {
+    /// `starting`, `healthy` or `unhealthy`. Podman leaves it empty without a check.
+    pub(crate) status: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct HostConfig {
+    pub(crate) restart_policy: Option<RestartPolicy>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct RestartPolicy {
+    pub(crate) name: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -49,12 +80,35 @@ struct Config {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct Mount {
+    /// `bind`, `volume`, or a type without lasting data.
+    #[serde(rename = "Type")]
+    pub(crate) kind: String,
     /// The volume's name. It is empty for a directory of the host.
     pub(crate) name: String,
     pub(crate) source: PathBuf,
     pub(crate) destination: PathBuf,
     #[serde(rename = "RW")]
     pub(crate) is_writable: bool,
+}
+
+/// The parts of `image inspect` that decide what a container runs.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Image {
+    config: Value,
+    #[serde(rename = "RootFS")]
+    root: Value,
+}
+
+impl Image {
+    /// Returns a description that is the same for the same content. The id also depends on the engine's image store.
+    pub(crate) fn content(&self) -> String {
+        // Engines print an unset value as null, as an empty one, or not at all.
+        let is_set = |value: &&Value| ![json!(null), json!(""), json!([])].contains(value);
+        let settings =
+            ["Cmd", "Entrypoint", "Env", "User", "WorkingDir"].map(|key| self.config.get(key).filter(is_set));
+        json!([self.root.get("Layers"), settings]).to_string()
+    }
 }
 
 impl Container {
@@ -64,6 +118,11 @@ impl Container {
 
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.config.labels.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Returns whether it comes from `compose run`, and so is no part of the application.
+    pub(crate) fn is_one_off(&self) -> bool {
+        self.label("com.docker.compose.oneoff") == Some("True")
     }
 
     /// Returns whether it has the gate of any agent.
@@ -79,7 +138,7 @@ impl Container {
 impl Engine {
     /// Returns the value of `--cgroup-parent`, which depends on the engine's cgroup driver.
     pub(crate) async fn cgroup_parent(&self, slice: &Slice) -> Result<String, Report> {
-        let info: serde_json::Value = read_json(self.0.with(["info", "--format", "{{json .}}"])).await?;
+        let info: Value = read_json(self.0.with(["info", "--format", "{{json .}}"])).await?;
         let driver = ["/CgroupDriver", "/host/cgroupManager"].iter().find_map(|key| info.pointer(key)?.as_str());
         match driver {
             Some("systemd") => Ok(slice.unit()),
@@ -113,10 +172,15 @@ impl Engine {
         if ids.is_empty() { Ok(()) } else { self.0.with(command).with(ids).run().await }
     }
 
-    /// Returns the paths that the container's image declares with `VOLUME`.
-    pub(crate) async fn image_volumes(&self, container: &Container) -> Result<Vec<PathBuf>, Report> {
-        let image: serde_json::Value = read_json(self.0.with(["image", "inspect", &container.image])).await?;
-        let volumes = image.pointer("/0/Config/Volumes").and_then(|volumes| volumes.as_object());
+    /// Returns the images with these names or ids, in their order. Fails if one is missing.
+    pub(crate) async fn images(&self, names: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<Vec<Image>, Report> {
+        read_json(self.0.with(["image", "inspect"]).with(names)).await
+    }
+
+    /// Returns the paths that an image declares with `VOLUME`.
+    pub(crate) async fn image_volumes(&self, image: &str) -> Result<Vec<PathBuf>, Report> {
+        let images = self.images([image]).await?;
+        let volumes = images.first().and_then(|image| image.config.get("Volumes")?.as_object());
         Ok(volumes.into_iter().flatten().map(|(path, _)| path.into()).collect())
     }
 

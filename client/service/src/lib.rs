@@ -11,17 +11,20 @@
 //! - [`args`]: the flags; `add`, `remove`: the commands; `checks`: the checks before an installation; `files`: its files;
 //! - `supervise`: one run of a `workload`, which is a `unit`, a [`run_command`] or a `compose` project with its [`env_file`];
 //! - `engine`: Docker and Podman; `volumes`: moves named volumes into the state; `mounts`: checks what containers write to;
-//! - `agent`: checks around `cairn run`; `flows`: leads UDP clients to a new container; `tool`: runs other programs.
+//!   `coverage`: finds out which of their mounts are saved;
+//! - `agent`: checks around `cairn run`, such as that of the `installation`; `flows`: leads UDP clients to a new container; `tool`: runs other programs.
 
 mod add;
 mod agent;
 pub mod args;
 mod checks;
 mod compose;
+mod coverage;
 mod engine;
 pub mod env_file;
 mod files;
 mod flows;
+mod installation;
 mod mounts;
 mod remove;
 pub mod run_command;

@@ -17,6 +17,8 @@ const SWITCHES: &str = "detach disable-content-trust env-host help http-proxy in
 const SHORT_SWITCHES: [char; 5] = ['d', 'i', 't', 'P', 'q'];
 /// The options with which a container would leave its slice, or could not be detached or started again.
 const REFUSED: [&str; 7] = ["cgroup-parent", "cgroups", "pod", "pod-id-file", "attach", "a", "cidfile"];
+/// The options with which Podman reports to a unit.
+const UNIT_OPTIONS: [&str; 2] = ["sdnotify", "conmon-pidfile"];
 
 /// A command that runs one container.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,6 +55,22 @@ impl RunOption {
         }
     }
 
+    /// Returns the path in the container of a bind mount or a volume. A mount of another type has none.
+    fn target(&self) -> Option<&str> {
+        let value = self.value.as_deref()?;
+        match self.name.as_str() {
+            "v" | "volume" => value.split(':').nth(1).or(Some(value)),
+            "mount" => {
+                let field = |keys: &[&str]| {
+                    value.split(',').filter_map(|field| field.split_once('=')).find(|(key, _)| keys.contains(key))
+                };
+                let is_lasting = matches!(field(&["type"]), None | Some((_, "bind" | "volume")));
+                Some(field(&["target", "dst", "destination"]).filter(|_| is_lasting)?.1)
+            }
+            _ => None,
+        }
+    }
+
     fn is_read_only(&self) -> bool {
         let fields = self.value.iter().flat_map(|value| value.split([':', ',']));
         let mut modes = fields.skip(if self.name == "mount" { 0 } else { 2 });
@@ -77,6 +95,17 @@ impl RunOption {
 impl RunCommand {
     /// Parses a command line, beginning with the engine's program.
     pub fn parse(words: &[OsString]) -> Result<Self, Report> {
+        let command = Self::parse_any(words)?;
+        match command.options.iter().find(|option| REFUSED.contains(&option.name.as_str())) {
+            Some(RunOption { name, .. }) => {
+                Err(Report::invalid(format!("Cairn cannot control a container with the option {name}"), "omit it"))
+            }
+            None => Ok(command),
+        }
+    }
+
+    /// Parses a command line that Cairn does not run itself.
+    pub(crate) fn parse_any(words: &[OsString]) -> Result<Self, Report> {
         let other = || {
             Report::invalid(
                 "Cairn can control only a container that it creates, and this is no plain `docker run` or `podman run`",
@@ -96,12 +125,6 @@ impl RunCommand {
         while let Some(word) = rest.next_if(|word| word.starts_with('-')).filter(|word| *word != "--") {
             read_options(word, &mut rest, &mut options);
         }
-        if let Some(RunOption { name, .. }) = options.iter().find(|option| REFUSED.contains(&option.name.as_str())) {
-            return Err(Report::invalid(
-                format!("Cairn cannot control a container with the option {name}"),
-                "omit it",
-            ));
-        }
         let image =
             rest.next().ok_or_else(|| Report::invalid("the command names no image", "add it after the options"))?;
         let engine = Engine(Tool::new(program).with(globals));
@@ -116,6 +139,29 @@ impl RunCommand {
     /// Returns the paths and the named volumes that the container may write to.
     pub fn sources(&self) -> impl Iterator<Item = &str> {
         self.options.iter().filter(|option| !option.is_read_only()).filter_map(RunOption::source)
+    }
+
+    /// Returns the source and the target of each mount, and whether it is writable. An anonymous volume has no source.
+    pub(crate) fn mounts(&self) -> impl Iterator<Item = (Option<&str>, &str, bool)> {
+        self.options.iter().filter_map(|option| Some((option.source(), option.target()?, !option.is_read_only())))
+    }
+
+    /// Returns the image that must be present. A unit's variable or a root directory names none.
+    pub(crate) fn local_image(&self) -> Option<&str> {
+        (self.option("rootfs").is_none() && !self.image.contains('$')).then_some(&self.image)
+    }
+
+    /// Returns whether the container stays in the cgroup of its caller, as that of a quadlet does.
+    pub(crate) fn stays_in_unit(&self) -> bool {
+        self.engine.0.program.ends_with("podman") && matches!(self.option("cgroups"), Some("split" | "disabled"))
+    }
+
+    /// Returns the command line without the options that only a unit needs.
+    pub(crate) fn without_unit_options(&self) -> Vec<String> {
+        let is_kept = |option: &&RunOption| !REFUSED.iter().chain(&UNIT_OPTIONS).any(|name| option.name == *name);
+        let options = self.options.iter().filter(is_kept).cloned().flat_map(RunOption::into_words);
+        let start = self.engine.0.words().chain(["run".into()]);
+        start.chain(options).chain([self.image.clone()]).chain(self.arguments.clone()).collect()
     }
 
     /// Returns a warning if the command takes a variable from its environment.
@@ -216,6 +262,16 @@ mod tests {
                 parse(&format!("podman run -v {path}:/data --volume=cache:/cache -v /anonymous db")).unwrap();
             assert_eq!(command.moved_volumes(&Site::example()).len(), count, "{path}");
         }
+    }
+
+    #[test]
+    fn mounts_are_listed_in_each_spelling() {
+        let command =
+            parse("docker run -v a:/a:ro -v /b --mount type=tmpfs,dst=/t --mount src=./c,target=/c db").unwrap();
+        assert_eq!(
+            Vec::from_iter(command.mounts()),
+            [(Some("a"), "/a", false), (None, "/b", true), (Some("./c"), "/c", true)]
+        );
     }
 
     #[test]

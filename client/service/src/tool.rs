@@ -17,6 +17,12 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The variables that both a shell and a unit have.
 const UNIT_VARIABLES: [&str; 6] = ["HOME", "LANG", "LOGNAME", "PATH", "SHELL", "USER"];
 
+/// Quotes a word for a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_alphanumeric() || "-_/.:@+=,".contains(it));
+    if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 /// A program with its first arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Tool {
@@ -37,6 +43,12 @@ impl Tool {
         let mut longer = self.clone();
         longer.args.extend(args.into_iter().map(|arg| arg.as_ref().into()));
         longer
+    }
+
+    /// Returns the program and its arguments, for a message.
+    pub(crate) fn words(&self) -> impl Iterator<Item = String> {
+        let words = [self.program.as_os_str()].into_iter().chain(self.args.iter().map(OsString::as_os_str));
+        words.map(|word| word.to_string_lossy().into())
     }
 
     pub(crate) fn in_folder(self, folder: PathBuf) -> Self {

@@ -1,9 +1,14 @@
-//! A unit of systemd: an agent's own, or one that an agent runs.
+//! A unit of systemd: an agent's own, or one that an agent runs. `containers` finds those that it starts.
+
+pub(crate) mod containers;
+
+use std::ffi::OsString;
 
 use cairn_client_guard::slice::Slice;
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 
+use crate::engine::read_json;
 use crate::tool::Tool;
 
 /// The units that run Cairn itself start with these words.
@@ -54,6 +59,20 @@ impl Unit {
         let value =
             |unit: &str, key| unit.lines().filter_map(|line| line.strip_prefix(key)?.strip_prefix('=')).collect();
         Ok(text.split("\n\n").map(|unit| keys.map(|key| value(unit, key))).collect())
+    }
+
+    /// Returns the words of its main command, with its variables unexpanded.
+    pub(crate) async fn command(&self) -> Result<Vec<OsString>, Report> {
+        let [id, shown] = self.show(["Id", "ExecStart"]).await?;
+        let line = shown.rsplit_once("argv[]=").and_then(|(_, rest)| rest.split_once(" ; ignore_errors="));
+        let mut words: Vec<OsString> =
+            line.into_iter().flat_map(|(line, _)| line.split(' ')).map(Into::into).collect();
+        if let Some((program, _)) = shown.rsplit_once("{ path=").and_then(|(_, rest)| rest.split_once(" ; argv[]=")) {
+            words.splice(..words.len().min(1), [program.into()]);
+        }
+        // `systemctl` prints no quotes, which matter only for the options of a container.
+        let exact = if containers::are_started_by(&words) { exact_command(&id).await } else { None };
+        Ok(exact.unwrap_or(words))
     }
 
     /// Returns a warning if other units cannot work while this one is stopped.
@@ -109,4 +128,16 @@ impl Unit {
     pub(crate) fn call(&self, verb: &str) -> Tool {
         systemctl(verb).with(["--", &self.0])
     }
+}
+
+/// Asks systemd for a unit's main command. That needs the system bus.
+async fn exact_command(id: &str) -> Option<Vec<OsString>> {
+    let escape =
+        |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).into() } else { format!("_{byte:02x}") };
+    let object = format!("/org/freedesktop/systemd1/unit/{}", String::from_iter(id.bytes().map(escape)));
+    let call = Tool::new("busctl").with(["--json=short", "get-property", "org.freedesktop.systemd1", &object]);
+    let reply: serde_json::Value =
+        read_json(call.with(["org.freedesktop.systemd1.Service", "ExecStart"])).await.ok()?;
+    let words = reply.get("data")?.as_array()?.last()?.get(1)?.as_array()?;
+    words.iter().map(|word| Some(word.as_str()?.into())).collect()
 }

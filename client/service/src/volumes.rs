@@ -108,6 +108,14 @@ async fn exists(engine: &Engine, volume: &str) -> Result<bool, Report> {
     Ok(engine.0.with(["volume", "ls", "--quiet"]).read().await?.lines().any(|name| name == volume))
 }
 
+/// Returns the directory of the host that has a volume's files, if that is known.
+pub(crate) async fn location_of(engine: &Engine, name: &str) -> Option<PathBuf> {
+    let [volume]: [Volume; 1] = read_json(engine.0.with(["volume", "inspect", name])).await.ok()?;
+    let options = volume.options.unwrap_or_default();
+    let is_bound = options.get("o").is_some_and(|flags| flags.contains("bind"));
+    Some(resolved(options.get("device").filter(|_| is_bound).map_or(volume.mountpoint.as_path(), Path::new)))
+}
+
 /// Returns the directory of a volume, or `None` if the engine has no such volume.
 pub(crate) async fn files_of(engine: &Engine, name: &str) -> Result<Option<PathBuf>, Report> {
     if !exists(engine, name).await? {

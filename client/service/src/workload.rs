@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use cairn_client_terminal::report::Report;
 
 use crate::compose::Project;
+use crate::coverage::{Declared, Source};
 use crate::engine::{Container, Engine};
 use crate::files::{Generated, OTHER_SERVICE};
 use crate::mounts::overlaps_state;
 use crate::run_command::RunCommand;
 use crate::unit::Unit;
+use crate::unit::containers::Containers;
 use crate::volumes::{Site, files_of, is_volume_name, resolved};
 
 pub(crate) struct Workload {
@@ -20,7 +22,8 @@ pub(crate) struct Workload {
 }
 
 pub(crate) enum Kind {
-    Unit(Unit),
+    /// A unit, with the container that stays in it.
+    Unit(Unit, Option<RunCommand>),
     Container(RunCommand),
     Compose(Box<Project>),
 }
@@ -34,7 +37,13 @@ impl Workload {
         command: &[OsString],
     ) -> Result<Self, Report> {
         let kind = match (unit, compose) {
-            (Some(unit), _) => Kind::Unit(Unit::find(unit).await?),
+            (Some(unit), _) => {
+                let unit = Unit::find(unit).await?;
+                match Containers::of(&unit.command().await?) {
+                    Containers::Fenced(command) => Kind::Unit(unit, Some(command)),
+                    Containers::None | Containers::Unfenced => Kind::Unit(unit, None),
+                }
+            }
             (None, Some(dir)) => Kind::Compose(Box::new(Project::read(dir).await?)),
             (None, None) => Kind::Container(RunCommand::parse(command)?),
         };
@@ -51,7 +60,7 @@ impl Workload {
             |source: &str| !is_volume_name(source) && overlaps_state(&self.site, &resolved(source.as_ref()));
         match &self.kind {
             _ if !self.moved_volumes().is_empty() => true,
-            Kind::Unit(_) => true,
+            Kind::Unit(..) => true,
             Kind::Container(command) => command.sources().any(is_state),
             Kind::Compose(project) => project.sources().any(is_state),
         }
@@ -59,16 +68,36 @@ impl Workload {
 
     pub(crate) fn engine(&self) -> Option<&Engine> {
         match &self.kind {
-            Kind::Unit(_) => None,
-            Kind::Container(command) => Some(&command.engine),
+            Kind::Unit(_, None) => None,
+            Kind::Unit(_, Some(command)) | Kind::Container(command) => Some(&command.engine),
             Kind::Compose(project) => Some(&project.engine),
         }
+    }
+
+    /// Returns the directory to which the paths of its mounts are relative.
+    pub(crate) fn base(&self) -> &Path {
+        if let Kind::Compose(project) = &self.kind { project.dir() } else { Path::new(".") }
+    }
+
+    /// Returns what each of its containers will mount.
+    pub(crate) fn declared_mounts(&self) -> Vec<Declared> {
+        let command = match &self.kind {
+            Kind::Unit(_, None) => return Vec::new(),
+            Kind::Compose(project) => return project.declared_mounts(&self.site),
+            Kind::Unit(_, Some(command)) | Kind::Container(command) => command,
+        };
+        let moved = self.moved_volumes();
+        let source = |text| Source::declared(text, |key| moved.contains_key(key), self.base());
+        let mounts =
+            command.mounts().map(|(text, target, is_writable)| (target.into(), is_writable.then(|| source(text))));
+        let user = command.option("name").unwrap_or(&command.image).into();
+        vec![Declared { user, image: command.local_image().map(Into::into), mounts: mounts.collect() }]
     }
 
     /// Returns the keys of the volumes in the state, with the names of their originals.
     pub(crate) fn moved_volumes(&self) -> BTreeMap<String, String> {
         match &self.kind {
-            Kind::Unit(_) => BTreeMap::new(),
+            Kind::Unit(..) => BTreeMap::new(),
             Kind::Container(run) => {
                 run.moved_volumes(&self.site).into_iter().map(|key| (key.into(), key.into())).collect()
             }
@@ -89,7 +118,7 @@ impl Workload {
     /// Returns a difference to running the application by hand.
     pub(crate) async fn warning(&self) -> Result<Option<String>, Report> {
         match &self.kind {
-            Kind::Unit(unit) => unit.warning().await,
+            Kind::Unit(unit, _) => unit.warning().await,
             Kind::Container(command) => Ok(command.warning()),
             Kind::Compose(project) => Ok(project.warning()),
         }
@@ -98,7 +127,7 @@ impl Workload {
     /// Returns the files that make the manager use the gate and the slice. A run command has options for that.
     pub(crate) async fn gate_files(&self) -> Result<Vec<Generated>, Report> {
         match &self.kind {
-            Kind::Unit(unit) => Ok(vec![Generated::drop_in(unit, &self.site.slice)]),
+            Kind::Unit(unit, _) => Ok(vec![Generated::drop_in(unit, &self.site.slice)]),
             Kind::Container(_) => Ok(Vec::new()),
             Kind::Compose(project) => project.gate_files(&self.site).await,
         }
@@ -107,7 +136,7 @@ impl Workload {
     /// Refuses an earlier container of the same application. Its parent cgroup cannot change, and it could start at a boot.
     pub(crate) async fn check_alone(&self) -> Result<(), Report> {
         let (engine, own_name, replaced) = match &self.kind {
-            Kind::Unit(_) => return Ok(()),
+            Kind::Unit(..) => return Ok(()),
             Kind::Container(command) => (&command.engine, command.option("name"), Vec::new()),
             Kind::Compose(project) => {
                 project.check(&self.site).await?;
@@ -140,7 +169,9 @@ impl Workload {
     /// Fetches the missing images, so that a takeover needs no download.
     pub(crate) async fn fetch_images(&self) -> Result<(), Report> {
         match &self.kind {
-            Kind::Container(run) if run.option("rootfs").is_none() && !run.engine.has_image(&run.image).await => {
+            Kind::Container(run) | Kind::Unit(_, Some(run))
+                if run.local_image().is_some() && !run.engine.has_image(&run.image).await =>
+            {
                 if run.option("pull") == Some("never") {
                     return Err(Report::invalid(
                         format!("this machine lacks the image {}", run.image),
@@ -157,7 +188,7 @@ impl Workload {
     /// Stops the copy that has run without an agent.
     pub(crate) async fn stop_unsupervised(&self) -> Result<(), Report> {
         match &self.kind {
-            Kind::Unit(unit) => unit.stop_after_fence(&self.site.slice).await,
+            Kind::Unit(unit, _) => unit.stop_after_fence(&self.site.slice).await,
             Kind::Container(_) => Ok(()),
             Kind::Compose(project) => project.stop_ungated(&self.site.slice).await,
         }
@@ -165,8 +196,8 @@ impl Workload {
 
     /// Copies the named volumes that the state lacks.
     pub(crate) async fn take_over_volumes(&self) -> Result<(), Report> {
-        let Some(engine) = self.engine() else { return Ok(()) };
         let moved = self.moved_volumes();
+        let Some(engine) = self.engine().filter(|_| !moved.is_empty()) else { return Ok(()) };
         let present = self.site.folder("").read_dir().into_iter().flatten().flatten();
         let mut present = present.filter_map(|entry| entry.file_name().into_string().ok());
         let unused = present.find(|key| is_volume_name(key) && !moved.contains_key(key));
@@ -189,7 +220,7 @@ impl Workload {
         self.stop_unsupervised().await?;
         self.take_over_volumes().await?;
         match &self.kind {
-            Kind::Unit(unit) => unit.start_in(slice).await,
+            Kind::Unit(unit, _) => unit.start_in(slice).await,
             Kind::Compose(project) => project.start(&self.site).await,
             Kind::Container(command @ RunCommand { engine, .. }) => {
                 // After a fence, this also removes the stale port rules of Podman.
@@ -203,7 +234,7 @@ impl Workload {
     /// Shuts the application down with its own signal and time-out.
     pub(crate) async fn stop(&self) -> Result<(), Report> {
         match &self.kind {
-            Kind::Unit(unit) => unit.stop().await,
+            Kind::Unit(unit, _) => unit.stop().await,
             Kind::Compose(project) => project.stop().await,
             Kind::Container(RunCommand { engine, .. }) => match engine.ids_in(&self.site.slice).await? {
                 ids if ids.is_empty() => Ok(()),
@@ -214,16 +245,24 @@ impl Workload {
 
     pub(crate) async fn containers(&self) -> Result<Vec<Container>, Report> {
         let Some(engine) = self.engine() else { return Ok(Vec::new()) };
-        engine.inspect(engine.ids_in(&self.site.slice).await?).await
+        let slice = &self.site.slice;
+        if !matches!(self.kind, Kind::Unit(..)) {
+            return engine.inspect(engine.ids_in(slice).await?).await;
+        }
+        // A unit's container has no label of Cairn.
+        let processes = slice.processes();
+        let mut running = engine.inspect(engine.ids(Some("status=running".into())).await?).await?;
+        running.retain(|container| processes.iter().any(|pid| pid.as_raw_nonzero().get() == container.state.pid));
+        Ok(running)
     }
 
     /// Returns `None` while the application runs.
     ///
-    /// Containers have ended once their slice is empty, also if a policy would restart them. A container that keeps
+    /// Containers have ended once their slice is empty, also if a policy would restart them. A single container that keeps
     /// crashing thus fails over like any other command.
     pub(crate) async fn exit_code(&self) -> Result<Option<u8>, Report> {
         match &self.kind {
-            Kind::Unit(unit) => unit.exit_code().await,
+            Kind::Unit(unit, _) => unit.exit_code().await,
             _ if !self.site.slice.processes().is_empty() => Ok(None),
             _ => {
                 let code =

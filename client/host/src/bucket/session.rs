@@ -74,10 +74,10 @@ impl<'a> Session<'a> {
     pub(crate) async fn run(
         &self,
         signals: &mut Signals,
-        agent: impl AsyncFnOnce(&mut Signals) -> Result<End, Report>,
+        agent: impl AsyncFnOnce(&mut Signals, bool) -> Result<End, Report>,
     ) -> Result<End, Report> {
-        let mut lineage = tokio::select! {
-            lineage = self.begin() => lineage?,
+        let (mut lineage, follows_other_machine) = tokio::select! {
+            begun = self.begin() => begun?,
             () = signals.end() => return self.check_nothing_left().await,
         };
         let stop = signals.stopper();
@@ -87,7 +87,7 @@ impl<'a> Session<'a> {
             std::future::pending().await
         };
         let ended = tokio::select! {
-            ended = agent(signals) => ended,
+            ended = agent(signals, follows_other_machine) => ended,
             ended = watch => ended,
         };
         signals.forget_stopper();
@@ -123,7 +123,8 @@ impl<'a> Session<'a> {
         client.send(&ShowHistory { name: self.config.name.clone() }).await
     }
 
-    async fn begin(&self) -> Result<Lineage, Report> {
+    /// Takes the history. Also returns whether another machine has had it.
+    async fn begin(&self) -> Result<(Lineage, bool), Report> {
         let Self { config, state, notes, options, .. } = self;
         let client = self.node.client(config.settings.timeout.unwrap_or(TAKE_TIMEOUT));
         let offline = lineage::read(state).map(|lineage| lineage.segment).filter(|_| !options.standby);
@@ -143,7 +144,7 @@ impl<'a> Session<'a> {
             };
             notes.say(Topic::Waiting, None, None, text);
         }
-        Ok(lineage::follow(state, &taken).map_err(Fault::from)?)
+        Ok((lineage::follow(state, &taken).map_err(Fault::from)?, taken.was_foreign))
     }
 
     /// Reports the uploads, until another machine has the history or the node has lost its directory.

@@ -26,6 +26,7 @@ use super::contents::Contents;
 use super::plan::Plan;
 use super::target::Target;
 use crate::checks::is_blank;
+use crate::tool::quoted;
 
 /// Factor by which the local files may be larger than the newest version.
 const LARGER_FACTOR_MAX: u64 = 2;
@@ -67,7 +68,7 @@ pub(super) async fn check(plan: &Plan, target: &Target, timeout: Duration, outpu
     };
     let places = Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(", ");
     output.note(table(["STATE", "SIZE", "FILES", "LAST CHANGE"], [row(&places, local), row(&title, saved)]));
-    if plan.accepts_smaller_version || !is_much_larger(local.bytes, saved.bytes) {
+    if plan.skips_questions || !is_much_larger(local.bytes, saved.bytes) {
         return Ok(());
     }
     let (here, there) = (bytes(local.bytes), bytes(saved.bytes));
@@ -105,12 +106,6 @@ fn remedy(run: &RunArgs, has_volumes: bool) -> String {
     };
     let rollback = format!("cairn rollback {} --files {path}{flags}", run.name);
     format!("to keep the local files, {first},{agent} run `{rollback}`, and repeat this command")
-}
-
-/// Quotes a word for a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|it| it.is_alphanumeric() || "-_/.:@+".contains(it));
-    if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Returns `None` if the local files can become or continue the state.

@@ -13,8 +13,9 @@ use cairn_client_terminal::programs::on_path;
 use cairn_client_terminal::report::Report;
 
 use super::bucket;
-use crate::args::{AddArgs, VOLUMES_STATE, flag};
-use crate::files::{AgentUnit, Generated};
+use crate::args::{AddArgs, VOLUMES_STATE, flag, is_default};
+use crate::files::{AgentUnit, Generated, unit_path};
+use crate::tool::quoted;
 use crate::unit::Unit;
 use crate::volumes::{Site, resolved};
 use crate::workload::{Kind, Workload};
@@ -27,8 +28,8 @@ pub(super) struct Plan {
     /// The agent's arguments, with absolute paths.
     pub(super) run: RunArgs,
     pub(super) has_default_state: bool,
-    /// Whether the newest version may replace much larger local files.
-    pub(super) accepts_smaller_version: bool,
+    /// Whether the user has passed `--yes`.
+    pub(super) skips_questions: bool,
     /// `None` if the agent runs the command itself.
     pub(super) workload: Option<Workload>,
     /// The agent's unit comes last.
@@ -41,9 +42,11 @@ impl Plan {
         let has_default_state = run.state == Path::new(VOLUMES_STATE);
         complete(&mut run, has_default_state)?;
         check(&run)?;
-        let mut plan =
-            Self { run, has_default_state, accepts_smaller_version: yes, workload: None, files: Vec::new() };
+        let mut plan = Self { run, has_default_state, skips_questions: yes, workload: None, files: Vec::new() };
         let RunArgs { name, state, program, .. } = &plan.run;
+        if let Some(unit) = &program.unit {
+            check_containers_of(&Unit(unit.clone()), &plan.run, &flags).await?;
+        }
         if let Some(slice) = program.slice(name, state).filter(|slice| slice.is_managed()) {
             let site = Site { state: state.clone(), slice };
             let workload =
@@ -78,7 +81,7 @@ impl Plan {
         );
         flags.extend(typed);
         flags.extend(self.workload.as_ref().and_then(|workload| match &workload.kind {
-            Kind::Unit(unit) => Some(flag("unit", &unit.0)),
+            Kind::Unit(unit, _) => Some(flag("unit", &unit.0)),
             Kind::Container(_) => Some("--container".into()),
             Kind::Compose(_) => program.compose.as_ref().map(|dir| flag("compose", dir)),
         }));
@@ -140,6 +143,20 @@ impl Plan {
             Report::invalid(format!("{} cannot be the working directory of a unit", here.display()), hint)
         })
     }
+}
+
+/// Refuses a unit whose containers would not be fenced. If it is installed already, its agent raises a warning instead.
+async fn check_containers_of(unit: &Unit, run: &RunArgs, typed: &[OsString]) -> Result<(), Report> {
+    if unit_path(&Unit::of_agent(&run.name).0).exists() {
+        return Ok(());
+    }
+    let flags = [flag("state", &run.state)].into_iter().chain(run.bucket.to.iter().map(|url| flag("to", url)));
+    let flags = flags
+        .chain(run.standby.then(|| "--standby".into()))
+        .chain(typed.iter().filter(|it| !is_default(it)).cloned());
+    let add = flags
+        .fold(format!("cairn service add {}", run.name), |line, flag| line + " " + &quoted(&flag.to_string_lossy()));
+    unit.refusal_of_containers(&add).await?.map_or(Ok(()), Err)
 }
 
 /// Fills in the values that the user may leave out, and makes the paths absolute.

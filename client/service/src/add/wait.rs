@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::apps::{App, AppState};
+use cairn_client_protocol::api::apps::{App, AppState, DisruptionKind};
 use cairn_client_requests::connection::Client;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
@@ -19,6 +19,8 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which the agent must be ready. A node's report may still be about the agent that this one replaces.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
+/// Time for which containers may crash while they wait for each other.
+const CRASHING_MAX: Duration = Duration::from_secs(45);
 /// Number of lines of a failed agent's log that are repeated.
 const LOG_LINES: &str = "12";
 
@@ -49,7 +51,11 @@ pub(super) async fn until_ready(
             let message = format!("{name} has failed to start");
             return Err(Report { hint: Some(hint), ..Report::internal(message) });
         }
-        match check().await?.filter(|_| state == "running") {
+        let ready = match check().await?.filter(|_| state == "running") {
+            Some(ready) if is_crashing(&ready, &hint)? => None,
+            ready => ready,
+        };
+        match ready {
             Some(ready) if unready_at.elapsed() >= SETTLED_AFTER => return Ok(ready),
             Some(_) => {}
             None if begun.elapsed() >= limit => {
@@ -70,6 +76,18 @@ pub(super) async fn readiness_in_cluster(
 ) -> Result<Option<Ready>, Report> {
     let app = client.apps(name.as_str()).await?.apps.into_iter().find(|app| app.name == *name && is_ready(app, node));
     Ok(app.is_some().then(|| Ready { node: node.clone(), app }))
+}
+
+/// Returns whether a container keeps crashing on this machine, or fails once that has lasted.
+fn is_crashing(ready: &Ready, hint: &str) -> Result<bool, Report> {
+    let Some(app) = ready.app.as_ref().filter(|app| app.node.as_ref() == Some(&ready.node)) else { return Ok(false) };
+    match app.disruption.as_ref().filter(|disruption| disruption.kind == DisruptionKind::Crashes) {
+        Some(crashes) if app.running_for >= Some(CRASHING_MAX) => {
+            let message = format!("{} has failed to start: {}", app.name, crashes.reason);
+            Err(Report { hint: Some(hint.into()), ..Report::internal(message) })
+        }
+        crashes => Ok(crashes.is_some()),
+    }
 }
 
 fn is_ready(app: &App, node: &NodeName) -> bool {

@@ -14,11 +14,9 @@ const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 /// The label that lists the project's files, separated by commas. Compose 1 leaves them relative.
 const FILES_LABEL: &str = "com.docker.compose.project.config_files";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
-/// The label that is `True` for a container of `compose run`.
-const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 impl Project {
-    fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         cairn_client_files::folder_of(&self.files.override_path)
     }
 
@@ -76,7 +74,7 @@ impl Project {
     pub(crate) async fn ungated_services(&self) -> Vec<Container> {
         let warn = |report: &Report| tracing::warn!("cannot check the project's containers: {}", report.message);
         let all = self.containers().await.inspect_err(warn).unwrap_or_default();
-        all.into_iter().filter(|it| !it.has_gate() && it.label(ONE_OFF_LABEL) != Some("True")).collect()
+        all.into_iter().filter(|it| !it.has_gate() && !it.is_one_off()).collect()
     }
 
     /// Fails if a service lacks the gate, unless its container is stopped and among the `earlier` ones. That container is
