@@ -3,10 +3,11 @@
 //! The guard adds it with a lifetime that ends before the lease does, so the kernel removes it even if agent and guard are
 //! killed. It is added again every second, because network managers delete foreign addresses when they reconfigure.
 //!
-//! `netlink` adds and removes it, and `announce` updates the caches of the neighbours.
+//! `netlink` adds and removes it, `announce` updates the caches of the neighbours, and `probe` asks them for it.
 
 mod announce;
 mod netlink;
+mod probe;
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -79,6 +80,11 @@ impl Address {
     /// Returns the name of the interface that gets the address.
     pub fn interface(self) -> io::Result<String> {
         self.choose(own_networks()?).map_err(io::Error::other)
+    }
+
+    /// Returns whether another machine replies for the address. Blocks for about a second.
+    pub fn is_elsewhere(self) -> io::Result<bool> {
+        Ok(!self.is_here()? && probe::is_answered(&self.interface()?, self.ip())?)
     }
 
     /// Checks that the interface of the address is up and has a carrier. The error is a clause for messages.

@@ -1,12 +1,15 @@
 //! `cairn service add`: plans the files, checks the machine, installs them, and waits for the agent.
 //!
 //! `comparison` keeps a much smaller version from replacing the local files, and `contents` measures both.
-//! `reach` describes the versions that are kept.
+//! `address` and `privileges` check the machine. `listing` shows which mounts are saved, and `reach` which versions are kept.
 
+mod address;
 mod bucket;
 mod comparison;
 mod contents;
+mod listing;
 mod plan;
+mod privileges;
 mod reach;
 mod target;
 mod wait;
@@ -93,7 +96,10 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         owner: None,
         to: plan.run.bucket.to.as_deref(),
     };
+    let expiry = added.to.and_then(|_| bucket::expiry_warning(&bucket::variables()));
+    privileges::warnings(&plan).iter().chain(&expiry).for_each(|warning| output.warn(warning));
     if dry_run {
+        listing::print(&plan, output).await;
         return output.print(&added);
     }
     let target = match plan.run.bucket.store() {
@@ -110,6 +116,10 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
             flows::check(workload)?;
         }
         workload.fetch_images().await?;
+    }
+    let has_listed_unsaved = listing::print(&plan, output).await;
+    if !plan.skips_questions {
+        address::check(&plan.run, &target, output).await?;
     }
     if changed || !is_active || is_refusing(&plan, &target).await? {
         if !is_active && let Target::Cluster { home, .. } = &target {
@@ -134,6 +144,8 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     }
     // The first save of an empty state is not due yet.
     warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
+    // The listing has named these mounts.
+    warnings.retain(|warning| warning.kind != WarningKind::UnsavedVolume || !has_listed_unsaved);
     warnings.iter().for_each(|warning| output.warn(&warning.message));
     if let Target::Cluster { client, .. } = &target {
         reach::in_cluster(client, &plan.run).await.inspect(|reach| output.note(reach));

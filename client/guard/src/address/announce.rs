@@ -14,22 +14,31 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// Sends one announcement. Only Ethernet needs it.
 pub(super) fn send(interface: &str, ip: IpAddr) -> io::Result<()> {
-    let mut own = getifaddrs()?.filter(|found| found.interface_name == interface);
-    let link = own.find_map(|found| found.address?.as_link_addr().copied());
-    let ethernet = link.filter(|link| link.hatype() == libc::ARPHRD_ETHER);
-    let Some((link, mac)) = ethernet.and_then(|link| Some((link, link.addr()?))) else { return Ok(()) };
+    let Some((link, mac)) = ethernet_of(interface)? else { return Ok(()) };
     match ip {
         IpAddr::V4(ip) => send_arp(&link, mac, ip),
         IpAddr::V6(ip) => send_advertisement(&link, mac, ip),
     }
 }
 
-/// Sends a gratuitous ARP request (RFC 5227, section 2.3).
-fn send_arp(link: &LinkAddr, mac: [u8; 6], ip: Ipv4Addr) -> io::Result<()> {
+/// Returns the link and the MAC address of an interface, unless it is of another kind than Ethernet.
+pub(super) fn ethernet_of(interface: &str) -> io::Result<Option<(LinkAddr, [u8; 6])>> {
+    let mut own = getifaddrs()?.filter(|found| found.interface_name == interface);
+    let link = own.find_map(|found| found.address?.as_link_addr().copied());
+    Ok(link.filter(|link| link.hatype() == libc::ARPHRD_ETHER).and_then(|link| Some((link, link.addr()?))))
+}
+
+/// Returns a frame that asks all neighbours for `target`.
+pub(super) fn arp_request(mac: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
     let ethernet = [&[0xff; 6][..], &mac, &(libc::ETH_P_ARP as u16).to_be_bytes()].concat();
     // Ethernet, IPv4, the sizes of their addresses, and a request.
     let arp = [0, 1, 8, 0, 6, 4, 0, 1];
-    let frame = [&ethernet[..], &arp, &mac, &ip.octets(), &[0; 6], &ip.octets()].concat();
+    [&ethernet[..], &arp, &mac, &sender.octets(), &[0; 6], &target.octets()].concat()
+}
+
+/// Sends a gratuitous ARP request (RFC 5227, section 2.3).
+fn send_arp(link: &LinkAddr, mac: [u8; 6], ip: Ipv4Addr) -> io::Result<()> {
+    let frame = arp_request(mac, ip, ip);
     let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
     sendto(socket.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT)?;
     Ok(())

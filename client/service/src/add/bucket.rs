@@ -18,6 +18,17 @@ use super::wait::Ready;
 
 /// The beginnings of the variables that configure a store.
 const PREFIXES: [&str; 4] = ["AWS_", "AZURE_", "GOOGLE_", GLOBAL_KEY_VARIABLE];
+/// The variables of temporary credentials.
+const TEMPORARY: [&str; 8] = [
+    "AWS_CREDENTIAL_EXPIRATION",
+    "AWS_SESSION_TOKEN",
+    "AWS_TOKEN",
+    "AZURE_BEARER_TOKEN",
+    "AZURE_STORAGE_SAS_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+    "AZURE_STORAGE_TOKEN",
+    "GOOGLE_BEARER_TOKEN",
+];
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the variables of this process that the unit needs.
@@ -26,6 +37,15 @@ pub(super) fn variables() -> BTreeMap<String, String> {
     let all =
         std::env::vars_os().chain(key_file).filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
     all.filter(|(key, _)| PREFIXES.iter().any(|prefix| key.starts_with(prefix))).collect()
+}
+
+/// Returns a warning if the unit would get credentials that expire.
+pub(super) fn expiry_warning(variables: &BTreeMap<String, String>) -> Option<String> {
+    let (key, _) = variables.iter().find(|(key, value)| TEMPORARY.contains(&key.as_str()) && !value.is_empty())?;
+    Some(format!(
+        "{key} belongs to credentials that expire, and the unit cannot renew them: uploads will then fail; use a \
+         permanent key, or the machine's own role"
+    ))
 }
 
 /// Returns whether the store has a version. That also checks the URL, the credentials and the key.
