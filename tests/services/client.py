@@ -1,6 +1,6 @@
-"""Increments a counter in Redis or PostgreSQL through several addresses, and logs each reply.
+"""Increments a counter in Redis, PostgreSQL or MariaDB through several addresses, and logs each reply.
 
-    client.py redis|postgres PORT ADDRESS...
+    client.py redis|postgres|mariadb PORT ADDRESS...
 
 A lost write and a second copy of the server both repeat a value. The line of such a reply starts with WRONG.
 """
@@ -39,6 +39,25 @@ def postgres(stream):
     return int(exchange(b"Q", b"update counter set n = n + 1 returning n\0")[b"D"][6:])
 
 
+def mariadb(stream):
+    def receive():
+        packet = stream.read(struct.unpack("<I", stream.read(4))[0] & 0xFFFFFF)
+        if not packet or packet[0] == 0xFF:
+            raise ValueError(packet)
+        return packet
+
+    def exchange(number, body):
+        stream.write(struct.pack("<I", len(body) | number << 24) + body)
+        stream.flush()
+        return receive()
+
+    receive()
+    exchange(1, struct.pack("<IIB23x", 0x8200, 1 << 20, 8) + b"client\0\0")
+    # The reply has the number of rows, and then this id as an integer of 2 bytes.
+    reply = exchange(0, b"\3update shop.counter set n = last_insert_id(n + 1)")
+    return struct.unpack("<H", reply[3:5])[0]
+
+
 def keep_counting(address):
     while True:
         time.sleep(0.4)
@@ -46,7 +65,7 @@ def keep_counting(address):
             before = max(confirmed, default=0)
         try:
             with socket.create_connection((address, port), 3) as link, link.makefile("rwb") as stream:
-                value = {"redis": redis, "postgres": postgres}[kind](stream)
+                value = {"redis": redis, "postgres": postgres, "mariadb": mariadb}[kind](stream)
         except (OSError, ValueError, struct.error):
             continue
         with lock:

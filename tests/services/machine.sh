@@ -3,7 +3,10 @@
 
 install_programs() {
     apt-get install -y --no-install-recommends systemd systemd-sysv dbus procps iproute2 iptables fuse3 python3 busybox-static \
-        docker.io docker-compose podman netavark conntrack redis-server postgresql ./*.deb
+        docker.io docker-compose podman netavark conntrack redis-server postgresql mariadb-server curl ./*.deb
+    mkdir updates
+    (cd updates && apt-get download mariadb-server redis-server "postgresql-$(ls /etc/postgresql)")
+    printf '%s\n' '[mysqld]' 'bind-address = *' 'skip-name-resolve' > /etc/mysql/mariadb.conf.d/99-network.cnf
     printf '%s\n' 'bind * ::*' 'requirepass secret' 'appendonly yes' 'appendfsync always' >> /etc/redis/redis.conf
     echo "listen_addresses = '*'" | tee -a /etc/postgresql/*/main/postgresql.conf
     echo 'host all all samenet trust' | tee -a /etc/postgresql/*/main/pg_hba.conf
@@ -37,7 +40,68 @@ volumes:
 END
 }
 
+# A project as people write them: PostgreSQL in a named volume, and a program with ./data that waits for it.
+install_site() {
+    local bin
+    bin=$(echo /usr/lib/postgresql/*/bin)
+    install -d -o 1234 database/data site/data
+    install -d -m 1777 database/tmp database/var/run/postgresql
+    # shellcheck disable=SC2046
+    cp -rL --parents "$bin"/{initdb,postgres,pg_isready} "$bin"/../lib/{plpgsql,dict_snowball}.so /usr/share/postgresql/[0-9]* \
+        /usr/share/zoneinfo/UTC $(ldd "$bin"/{initdb,postgres,pg_isready} | grep -o ' /[^ ]*\|/lib64/[^ ]*' | sort -u) database
+    install -D /bin/busybox database/bin/sh
+    install -D -m 644 /dev/stdin database/etc/passwd <<< 'postgres:x:1234:1234::/data:/bin/sh'
+    install /dev/stdin database/start <<END
+#!/bin/sh -e
+[ -e /data/db ] || { $bin/initdb -D /data/db -A trust && echo 'host all all all trust' >> /data/db/pg_hba.conf; }
+exec $bin/postgres -D /data/db -c listen_addresses=* -c dynamic_shared_memory_type=sysv
+END
+    cat > site/compose.yaml <<END
+services:
+  db:
+    image: localhost/database
+    restart: unless-stopped
+    stop_signal: SIGINT
+    ports: ["5433:5432"]
+    volumes: ["db:/data"]
+    healthcheck: { test: [CMD, $bin/pg_isready], interval: 2s, retries: 30 }
+  web:
+    image: localhost/redis
+    restart: unless-stopped
+    depends_on: { db: { condition: service_healthy } }
+    ports: ["6385:6379"]
+    volumes: ["./data:/data"]
+volumes:
+  db:
+END
+}
+
+# The unit that Podman's generator writes for a quadlet.
+install_quadlet() {
+    install -d -o 1234 quadlet
+    cat > /etc/systemd/system/quadlet.service <<'END'
+[Service]
+Environment=PODMAN_SYSTEMD_UNIT=%n
+KillMode=mixed
+Delegate=yes
+Type=notify
+NotifyAccess=all
+ExecStart=/usr/bin/podman run --name systemd-%N --cidfile=%t/%N.cid --replace --rm --cgroups=split --sdnotify=conmon -d \
+    --env "NOTE=two words" -v /srv/quadlet:/data --publish 6384:6379 localhost/redis
+ExecStop=/usr/bin/podman rm -v -f -i --cidfile=%t/%N.cid
+ExecStopPost=-/usr/bin/podman rm -v -f -i --cidfile=%t/%N.cid
+END
+}
+
+# `build_database RELEASE` stands for a pull.
+build_database() {
+    tar -C database -c . | docker import -c 'USER 1234' -c "ENV RELEASE=$1" -c 'CMD ["/start"]' - localhost/database
+}
+
+# The images' user 1234 has a name on each machine, which has another number on the other one.
 build_images() {
+    if [ "$HOSTNAME" = h1 ]; then useradd -u 1234 first; else useradd -u 1234 second && useradd -u 1235 first; fi
+    build_database old
     for engine in docker podman; do
         tar -C image -c . | $engine import -c 'USER 1234' -c 'VOLUME /data' -c 'CMD ["redis-server", "/redis.conf"]' - localhost/redis
     done
@@ -58,10 +122,15 @@ write_data_without_cairn() {
     (cd shop && docker-compose up -d)
     for port in 6379 6381 6383; do eventually redis $port set counter 1000; done
     runuser -u postgres -- psql -c 'create table counter as select 1000 as n'
+    mariadb -e "create database shop; create table shop.counter as select 1000 as n; create user client; grant all on shop.* to client"
+    (cd site && docker-compose up -d)
+    eventually psql -h 127.0.0.1 -p 5433 -U postgres -c 'create table counter as select 1000 as n'
+    eventually redis 6385 set counter 1000
 }
 
 # `add APPLICATION [FLAG…]` is all that a user types on each machine.
 add() {
+    set -- "$@" --notify 'curl -fsS --max-time 10 --json @- http://10.78.0.4:8000/'
     case $1 in
         cache) bash -e readme.sh ;;
         redis) cairn service add "$@" --address fd78::51/64 --state /var/lib/redis --unit redis-server ;;
@@ -69,6 +138,9 @@ add() {
         docker) cairn service add "$@" --address 10.78.0.53/24 -- docker run -d --name db --restart always -p 6381:6379 -v data:/data localhost/redis ;;
         podman) cairn service add "$@" --address 10.78.0.54/24 -- podman run --rm --name db -p 6382:6379 -v data:/data localhost/redis ;;
         shop) cairn service add "$@" --address 10.78.0.55/24 --compose shop ;;
+        mariadb) cairn service add "$@" --address 10.78.0.56/24 --state /var/lib/mysql --unit mariadb ;;
+        quadlet) cairn service add "$@" --address 10.78.0.57/24 --state /srv/quadlet --unit quadlet ;;
+        site) cairn service add "$@" --address 10.79.0.58/24 --compose site --state /srv/site/ ;;
     esac
 }
 
@@ -80,7 +152,34 @@ unit_that_would_bypass_the_override_is_refused() {
     systemctl disable --now shop
 }
 
+unit_whose_container_would_escape_is_refused_with_the_command_that_works() {
+    printf '%s\n' '[Service]' 'ExecStart=/usr/bin/docker run --rm -e "A=b c" -v /srv/escape:/data localhost/redis' \
+        > /etc/systemd/system/escape.service
+    install -d -o 1234 escape
+    exits 2 cairn service add escape --state /srv/escape/ --every 1s --unit escape 2> refusal
+    sed -n 's/.*and then `\(.*\)`$/\1/p' refusal | bash -ex
+    docker exec "$(docker ps --quiet --filter label=cairn.slice)" busybox env | grep -x 'A=b c'
+    cairn service rm escape
+    cairn rm escape --yes
+}
+
+mounts_are_listed_and_a_warning_stands_until_they_are_marked() {
+    local command=(cairn service add mounts --state /srv/mounts/)
+    local run=(-- docker run --user 0 --stop-signal KILL -v /srv/mounts:/state -v /srv/cache:/cache localhost/redis busybox sleep 1d)
+    "${command[@]}" "${run[@]}" |& tee listing
+    grep -E '/state +/srv/mounts +yes' listing
+    grep 'not saved: /srv/cache; .* --disposable /srv/cache' listing
+    cairn apps | grep 'mounts does not save /srv/cache and the anonymous volume /data'
+    "${command[@]}" --disposable cache --disposable /data "${run[@]}" |& exits 1 grep 'not saved'
+    cairn apps | exits 1 grep 'does not save'
+    cairn service rm mounts
+    cairn rm mounts --yes
+}
+
 mistakes_are_refused_with_a_remedy() {
+    exits 4 cairn service add x --state /srv/x/ --address 10.78.0.4/24 -- true |& grep 'another machine'
+    exits 4 cairn service add x --state /srv/x/ --address fd78::4/64 -- true |& grep 'another machine'
+    AWS_SESSION_TOKEN=x cairn service add x --state /srv/x/ --to s3://x --dry-run -- true |& grep 'credentials that expire'
     exits 2 add docker |& grep 'docker stop db && docker rm db'
     exits 2 cairn service add x --state /var/lib/postgresql --unit postgresql |& grep 'name one of them: postgresql@'
     exits 2 cairn service add x -- docker start -a db |& grep 'docker run'
@@ -168,11 +267,9 @@ much_larger_files_are_replaced_only_on_request() {
     cairn rm larger --yes
 }
 
-failed_start_and_unsaved_volume_are_reported() {
+failed_start_is_reported() {
     local run=(docker run --user 0 --stop-signal KILL -v /srv/leaky:/state localhost/redis busybox sh -c)
     exits 1 cairn service add leaky --state /srv/leaky/ --restarts 0 -- "${run[@]}" 'echo no licence; exit 3' |& grep ': no licence'
-    cairn service add leaky --state /srv/leaky/ -- "${run[@]}" 'echo > /data/row; exec busybox sleep 1d'
-    eventually sh -c 'cairn apps | grep "leaky writes to /data"'
     cairn service rm leaky
     cairn rm leaky --yes
 }
@@ -201,7 +298,7 @@ udp_client_that_sends_before_the_start_reaches_the_container() {
 
 # An engine reports success for the start of a container that it believes to be running.
 until_engines_notice_the_fence() {
-    eventually exits 1 pgrep -x 'redis-server|postgres'
+    eventually exits 1 pgrep -x 'redis-server|postgres|mariadbd'
     eventually sh -c '! docker ps --quiet | grep .'
     # In cgroup v2 the fence also kills Podman's monitor, which this call may report as an error.
     podman stop --time 0 db || true
@@ -224,7 +321,7 @@ standby_stops_a_project_without_the_override() {
     echo 'services: { new: { image: localhost/redis, command: busybox sleep 1d, stop_signal: KILL } }' > new.yml
     docker-compose --file docker-compose.yml --file new.yml up --no-start --no-deps web new || true
     eventually journalctl --unit cairn-run@shop --grep 'stopping a second copy'
-    eventually sh -c '! docker ps --all --filter label=com.docker.compose.project --format "{{.Names}}" | grep -vx task'
+    eventually sh -c '! docker ps --all --filter label=com.docker.compose.project=shop --format "{{.Names}}" | grep -vx task'
     # The removal may interrupt Compose.
     docker-compose --file docker-compose.yml up -d --no-deps web || true
     eventually sh -c '! docker ps --format "{{.Names}}" | grep -vx task'
@@ -246,7 +343,7 @@ container_without_the_override_is_removed() {
     (cd shop && docker-compose --file docker-compose.yml up -d --no-deps web) || true
     eventually journalctl --unit cairn-run@shop --grep 'without the settings in'
     docker ps --all --quiet --filter volume=shop_data | exits 1 grep .
-    eventually sh -c 'docker ps --quiet --filter label=com.docker.compose.service=web | grep .'
+    eventually sh -c 'docker ps --quiet --filter name=shop_web | grep .'
     docker kill other beside
     docker rm other beside
 }
@@ -258,6 +355,21 @@ restart_of_the_unit_is_no_crash() {
     systemctl restart redis-server
     eventually redis 6379 set restarted yes
     kill -0 "$supervisor"
+}
+
+# `updates_in_place` runs on the owner. Its agents must neither hand over nor restart anything themselves.
+updates_in_place() {
+    local supervisors
+    supervisors=$(pgrep -f '^/proc/self/exe supervise')
+    build_database new
+    (cd site && docker-compose up -d)
+    dpkg -i updates/*.deb
+    eventually sh -c 'cairn apps | grep "images of site differ"'
+    [ "$(pgrep -f '^/proc/self/exe supervise')" = "$supervisors" ]
+}
+
+copies() {
+    find /srv /var/lib -maxdepth 3 -name '*.replaced*'
 }
 
 killed_agents_are_fenced_while_docker_hangs() {
@@ -277,6 +389,11 @@ restart_agents() {
     rm /run/systemd/system/cairn-run@.service.d/late.conf
     systemctl daemon-reload
     systemctl start --all 'cairn-run@*'
+}
+
+# `block_data_ports -A` keeps this machine's node from sending copies, and `block_data_ports -D` ends that.
+block_data_ports() {
+    iptables "$1" OUTPUT -o eth0 -p tcp --dport 7421 -j DROP
 }
 
 # `partition -A` cuts this machine off from the other nodes, and `partition -D` ends that. The client still reaches it.
