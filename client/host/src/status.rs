@@ -230,7 +230,7 @@ impl StatusWriter {
         let readiness = installation.map(|Installation { obstacle, release, .. }| Readiness {
             obstacle: self.lost_link.clone().or(obstacle),
             release,
-            has_given_up: command.has_given_up,
+            track_record: command.track_record,
         });
         let moved_aside = facts.moved_aside.iter().rfind(|path| path.symlink_metadata().is_ok());
         let problem = self.is_covered.then_some(PathProblem::Covered).or(command.path_problem);

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_client_protocol::api::apps::TrackRecord;
 use cairn_store::digest::Digest;
 use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
@@ -54,9 +55,9 @@ pub struct Mark {
     /// The versions that this agent has pinned.
     #[serde(default)]
     pub pins: BTreeSet<Version>,
-    /// Whether the application has left this machine because it served no clients, and has not served here since.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_given_up: bool,
+    /// The application's history on this machine.
+    #[serde(default, skip_serializing_if = "is_blank")]
+    pub track_record: TrackRecord,
 }
 
 /// A state that a version has: the saved last state of a command, or the copy of a standby.
@@ -101,7 +102,7 @@ impl Mark {
             snapshot: None,
             left: None,
             pins: BTreeSet::new(),
-            has_given_up: false,
+            track_record: TrackRecord::default(),
         }
     }
 
@@ -117,6 +118,10 @@ impl Mark {
         let same = self.epoch == seen.epoch && (seen.ours || seen.owner.is_none());
         same || self.claiming && self.epoch.next() == seen.epoch && seen.ours
     }
+}
+
+fn is_blank(record: &TrackRecord) -> bool {
+    *record == TrackRecord::default()
 }
 
 fn readable_ancestry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Ancestry>>, D::Error> {

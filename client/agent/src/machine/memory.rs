@@ -75,14 +75,17 @@ impl Memory {
         }
     }
 
-    /// See [`Mark::has_given_up`].
-    pub(super) fn has_given_up(&self) -> bool {
-        self.mark.as_ref().is_some_and(|mark| mark.has_given_up)
+    /// Records that the application has served for long in this epoch.
+    pub(super) fn set_served(&mut self, epoch: Epoch) {
+        if let Some(mark) = &mut self.mark {
+            mark.track_record.served_in = Some(epoch);
+        }
     }
 
-    pub(super) fn set_given_up(&mut self, has_given_up: bool) {
+    /// Records that this epoch ends because the application serves no clients.
+    pub(super) fn set_given_up(&mut self, epoch: Epoch) {
         if let Some(mark) = &mut self.mark {
-            mark.has_given_up = has_given_up;
+            mark.track_record.gave_up_in = Some(epoch);
         }
     }
 

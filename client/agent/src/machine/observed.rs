@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client_protocol::api::apps::{Check, Starts, Takeover};
+use cairn_client_protocol::api::apps::{Check, Starts, Takeover, TrackRecord};
 use cairn_client_protocol::status_file::{PathProblem, Stage};
 
 use super::event::Event;
@@ -36,8 +36,8 @@ pub struct Observed {
     pub path_problem: Option<PathProblem>,
     /// The agent's takeovers and restarts.
     pub starts: Starts,
-    /// See [`Mark::has_given_up`](super::Mark::has_given_up).
-    pub has_given_up: bool,
+    /// The application's history on this machine.
+    pub track_record: TrackRecord,
 }
 
 impl Observed {

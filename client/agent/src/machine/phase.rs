@@ -257,7 +257,7 @@ impl Machine {
             is_exiting: self.is_exiting(),
             takeover: self.takeovers.last,
             starts: self.incidents.counts,
-            has_given_up: self.memory.has_given_up(),
+            track_record: self.memory.mark.as_ref().map(|mark| mark.track_record).unwrap_or_default(),
             path_problem: if let Phase::Standby(standby) = &self.phase { standby.path_problem() } else { None },
             ..self.observed
         }

@@ -7,7 +7,7 @@ use super::serving::Relocation;
 
 /// The doubts about a standby, the gravest first. Fewer and lighter ones compare as less.
 fn doubts(app: &App, standby: &Standby) -> [bool; 3] {
-    [standby.obstacle().is_some(), app.has_other_release(standby), standby.has_given_up()]
+    [standby.obstacle().is_some(), app.has_other_release(standby), standby.has_given_up]
 }
 
 /// Returns whether another standby should take over before the one on `node`.
@@ -25,8 +25,7 @@ pub fn better_standby<'a>(app: &'a App, relocation: &Relocation) -> Option<&'a N
     let candidates = app.standbys.iter().filter(|standby| standby.eligible && standby.readiness.is_some());
     let best = candidates.min_by_key(|standby| doubts(app, standby)).filter(|_| is_saved && !app.maintenance)?;
     let [has_obstacle, has_other_release, has_given_up] = doubts(app, best);
-    let would_fail =
-        relocation.is_application_at_fault && (has_other_release || has_given_up && !relocation.has_served);
+    let would_fail = relocation.is_application_at_fault && (has_other_release || has_given_up);
     (!has_obstacle && !would_fail).then_some(&best.node)
 }
 
@@ -44,10 +43,9 @@ mod tests {
             let readiness = json!({
                 "obstacle": words.contains("unready").then_some("why"),
                 "release": if words.contains("other") { "old" } else { "new" },
-                "has_given_up": words.contains("gave-up"),
             });
             let readiness = (*words != "of-0.4.0").then_some(readiness);
-            json!({ "node": format!("n{number}"), "eligible": *words != "excluded", "readiness": readiness })
+            json!({ "node": format!("n{number}"), "eligible": *words != "excluded", "readiness": readiness, "has_given_up": words.contains("gave-up") })
         };
         let standbys: Vec<_> = (2..).zip(standbys).map(standby).collect();
         let app = json!({
@@ -75,24 +73,23 @@ mod tests {
 
     #[test]
     fn move_needs_a_standby_that_is_known_to_be_better_off() {
-        // A lost link, a fault from the start, and a fault after a time of service.
-        let causes = [(false, false), (true, false), (true, true)];
+        // For a lost link, and for a fault of the application.
         let targets = |app: &App| {
-            causes.map(|(is_application_at_fault, has_served)| {
-                let relocation = Relocation { at: Duration::ZERO, is_application_at_fault, has_served };
+            [false, true].map(|is_application_at_fault| {
+                let relocation = Relocation { at: Duration::ZERO, is_application_at_fault };
                 better_standby(app, &relocation).map_or("-", NodeName::as_str).to_owned()
             })
         };
-        let cases: [(&[&str], [&str; 3]); 5] = [
-            (&["fit"], ["n2", "n2", "n2"]),
-            (&["other"], ["n2", "-", "-"]),
-            (&["gave-up"], ["n2", "-", "n2"]),
-            (&["gave-up", "fit"], ["n3", "n3", "n3"]),
-            (&["unready", "excluded", "of-0.4.0"], ["-", "-", "-"]),
+        let cases: [(&[&str], [&str; 2]); 5] = [
+            (&["fit"], ["n2", "n2"]),
+            (&["other"], ["n2", "-"]),
+            (&["gave-up"], ["n2", "-"]),
+            (&["gave-up", "fit"], ["n3", "n3"]),
+            (&["unready", "excluded", "of-0.4.0"], ["-", "-"]),
         ];
         for (standbys, expected) in cases {
             assert_eq!(targets(&app(standbys)), expected, "{standbys:?}");
         }
-        assert_eq!(targets(&App { maintenance: true, ..app(&["fit"]) }), ["-", "-", "-"]);
+        assert_eq!(targets(&App { maintenance: true, ..app(&["fit"]) }), ["-", "-"]);
     }
 }

@@ -110,6 +110,7 @@ impl Running {
     fn launch(&mut self, context: &mut Context<'_>, version: Option<Version>) {
         self.own.saves.mark(context, Held::Running);
         context.memory.unsaved_stop = None;
+        context.memory.serving.begin_run(context.now);
         self.exhausted = None;
         let exact = self.own.saves.is_at_path();
         self.own.saves.good.set_base(version, exact);
@@ -179,8 +180,8 @@ impl Running {
             (_, Event::Tick) => return self.tick(context),
             (_, Event::Renewed(lease)) => {
                 self.own.lease = Some(lease);
-                if context.memory.serving.has_served() && context.memory.has_given_up() && !self.is_stopping() {
-                    context.memory.set_given_up(false);
+                if context.memory.serving.has_served(context.now) {
+                    context.memory.set_served(self.own.epoch);
                     context.write();
                 }
                 return self.tick(context);

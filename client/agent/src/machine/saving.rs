@@ -291,7 +291,7 @@ impl Saving {
                 (None, true) => {
                     context.memory.evacuated_at = Some(context.now);
                     if let Task::Relocate { is_application_at_fault: true } = task {
-                        context.memory.set_given_up(true);
+                        context.memory.set_given_up(self.own.epoch);
                         context.write();
                     }
                     Next::leave(Departure::Standby)

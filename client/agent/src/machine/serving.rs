@@ -4,7 +4,7 @@
 //! needs a standby that is better off. A disruption is no failure of the command, so it never leads to an older version.
 //!
 //! Only a link can be checked without running the application. After any other disruption, the machine has *given up*,
-//! and the application returns to it only after it has served elsewhere. A fault that all machines share thus costs one
+//! and the application returns to it only after it has served for an hour. A fault that all machines share thus costs one
 //! move for each standby.
 
 use std::time::Duration;
@@ -13,16 +13,17 @@ use cairn_client_protocol::api::apps::{Disruption, DisruptionKind};
 use cairn_client_protocol::backoff::Backoff;
 
 use super::event::{Event, Order, Task};
-use super::pins::STEADY;
 use super::settings::Settings;
 
 /// Time for which the link must be down before a move.
 const LINK_DOWN_MAX: Duration = Duration::from_secs(10);
 /// Time for which a container must keep crashing or be unhealthy before a move.
 const FAULT_MAX: Duration = Duration::from_secs(30);
-/// Number of moves that this agent begins before the application has served here again.
+/// Time of service that shows an earlier fault to be over. A fault that appears some minutes after each start must not.
+const SERVED_AFTER: Duration = Duration::from_secs(3600);
+/// Number of consecutive moves that may fail, or return to this machine.
 const ATTEMPTS_MAX: u32 = 3;
-/// Delays after each of them. A move that fails or returns has interrupted the application for nothing.
+/// Delays after each of them, because it has interrupted the application for nothing.
 const ATTEMPT_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(60), Duration::from_secs(600));
 
 /// A request to hand the name to a standby that is better off.
@@ -32,8 +33,6 @@ pub struct Relocation {
     pub at: Duration,
     /// Whether the application itself fails, and not the machine's link.
     pub is_application_at_fault: bool,
-    /// Whether the application has served in this ownership, so that other machines have given up for another fault.
-    pub has_served: bool,
 }
 
 /// The command's service to its clients.
@@ -43,6 +42,8 @@ pub(super) struct Serving {
     found: Option<(Disruption, Duration)>,
     /// The last error of a `--health` that has not passed within `--health-start`. It outlasts restarts.
     overdue_check: Option<String>,
+    /// The time from which `--health-start` counts for the check itself. An engine may take long to report the start.
+    launched_at: Duration,
     /// The start of the command, or the end of its last freeze.
     resumed_at: Duration,
     is_frozen: bool,
@@ -50,7 +51,6 @@ pub(super) struct Serving {
     has_passed: bool,
     /// Time since which nothing has been wrong.
     well_since: Option<Duration>,
-    has_served: bool,
     attempts: u32,
     next_attempt: (Duration, Backoff),
 }
@@ -60,11 +60,11 @@ impl Default for Serving {
         Self {
             found: None,
             overdue_check: None,
+            launched_at: Duration::ZERO,
             resumed_at: Duration::ZERO,
             is_frozen: false,
             has_passed: false,
             well_since: None,
-            has_served: false,
             attempts: 0,
             next_attempt: (Duration::ZERO, ATTEMPT_BACKOFF),
         }
@@ -74,19 +74,21 @@ impl Default for Serving {
 impl Serving {
     /// Records an event, before the phase handles it.
     pub(super) fn record(&mut self, now: Duration, settings: &Settings, event: &Event) {
-        if self.well_since.is_some_and(|since| since + STEADY <= now) {
-            (self.has_served, self.attempts, self.next_attempt) = (true, 0, (now, ATTEMPT_BACKOFF));
+        let has_moved = matches!(event, Event::Seen(Some(seen), _) if seen.lease.is_some() && !seen.ours);
+        if has_moved || self.has_served(now) {
+            (self.attempts, self.next_attempt) = (0, (Duration::ZERO, ATTEMPT_BACKOFF));
         }
         match event {
-            Event::Claimed { .. } => (self.has_served, self.found, self.overdue_check) = (false, None, None),
+            Event::Claimed { .. } => (self.well_since, self.found, self.overdue_check) = (None, None, None),
             Event::Started(_) => {
-                (self.resumed_at, self.has_passed) = (now, settings.health_every.is_none());
+                self.resumed_at = now;
+                self.has_passed |= settings.health_every.is_none();
                 self.begin_well(now);
             }
             Event::Ended(..) => (self.well_since, self.has_passed, self.is_frozen) = (None, false, false),
             Event::Frozen => (self.well_since, self.is_frozen) = (None, true),
             Event::Thawed => {
-                (self.resumed_at, self.is_frozen) = (now, false);
+                (self.launched_at, self.resumed_at, self.is_frozen) = (now, now, false);
                 self.begin_well(now);
             }
             Event::Checked(Ok(())) => {
@@ -95,7 +97,7 @@ impl Serving {
             }
             Event::Checked(Err(why)) => {
                 self.well_since = None;
-                if !self.has_passed && !self.is_frozen && self.resumed_at + settings.health_start <= now {
+                if !self.has_passed && !self.is_frozen && self.launched_at + settings.health_start <= now {
                     self.overdue_check = Some(why.clone());
                 }
             }
@@ -119,14 +121,19 @@ impl Serving {
         }
     }
 
+    /// Records that the command is about to start.
+    pub(super) fn begin_run(&mut self, now: Duration) {
+        (self.launched_at, self.resumed_at) = (now, now);
+    }
+
     /// Forgets the host's finding, which belongs to one run. Returns whether there was one.
     pub(super) fn end_run(&mut self) -> bool {
         self.found.take().is_some()
     }
 
-    /// Returns whether the application has served for [`STEADY`] in this ownership.
-    pub(super) fn has_served(&self) -> bool {
-        self.has_served
+    /// Returns whether the application has been serving for [`SERVED_AFTER`].
+    pub(super) fn has_served(&self, now: Duration) -> bool {
+        self.well_since.is_some_and(|since| since + SERVED_AFTER <= now)
     }
 
     /// Returns whether the package manager has stopped the application, and will start it again.
@@ -157,6 +164,6 @@ impl Serving {
                 return None;
             }
         };
-        Some(Relocation { at: at.max(self.next_attempt.0), is_application_at_fault, has_served: self.has_served })
+        Some(Relocation { at: at.max(self.next_attempt.0), is_application_at_fault })
     }
 }

@@ -384,9 +384,11 @@ fn show(action: &Action) -> String {
             let claiming = if mark.claiming { ", claiming" } else { "" };
             let saved = if mark.left.is_some() { ", saved" } else { "" };
             let base = mark.base.map(|base| format!(", base {base}")).unwrap_or_default();
-            let gave_up = if mark.has_given_up { ", given up" } else { "" };
+            let gave_up =
+                mark.track_record.gave_up_in.map(|epoch| format!(", gave up in {epoch}")).unwrap_or_default();
+            let served = mark.track_record.served_in.map(|epoch| format!(", served in {epoch}")).unwrap_or_default();
             format!(
-                "Write {:?} of epoch {}{claiming}{saved}{base}{gave_up}, pins [{}]",
+                "Write {:?} of epoch {}{claiming}{saved}{base}{gave_up}{served}, pins [{}]",
                 mark.held,
                 mark.epoch,
                 pins.join(" ")

@@ -13,7 +13,7 @@ use cairn_store::segment::{Epoch, Version};
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-pub use serving::{Disruption, DisruptionKind, Readiness, Starts};
+pub use serving::{Disruption, DisruptionKind, Readiness, Starts, TrackRecord};
 
 /// Time for which a command without a health check must run before it counts as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -291,17 +291,15 @@ pub struct Standby {
     /// The evidence that it could start. `None` under a cluster manager, and before release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness: Option<Readiness>,
+    /// Whether the application has served no clients on its machine, and has not served for an hour anywhere since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_given_up: bool,
 }
 
 impl Standby {
     /// Returns the reason why it could not start the application, if it knows of one.
     pub fn obstacle(&self) -> Option<&str> {
         self.readiness.as_ref()?.obstacle.as_deref()
-    }
-
-    /// See [`Readiness::has_given_up`].
-    pub fn has_given_up(&self) -> bool {
-        self.readiness.as_ref().is_some_and(|readiness| readiness.has_given_up)
     }
 }
 

@@ -105,7 +105,14 @@ fn the_largest_status_fits_and_its_paths_are_printable() {
             verification: Some(Verification { order: Some(cairn_store::id::RequestId(Uuid::max())), is_done: false }),
             unsaved_volume: text.clone(),
             disruption: text.clone().map(|text| Disruption::new(crate::api::apps::DisruptionKind::NotReady, text)),
-            readiness: Some(Readiness { obstacle: text.clone(), release: text.clone(), has_given_up: false }),
+            readiness: Some(Readiness {
+                obstacle: text.clone(),
+                release: text.clone(),
+                track_record: crate::api::apps::TrackRecord {
+                    served_in: Some(Epoch(u64::MAX)),
+                    gave_up_in: Some(Epoch(u64::MAX)),
+                },
+            }),
             path_problem: text.map(|path| (PathProblem::OtherCluster, path)),
         },
         setup: Setup {

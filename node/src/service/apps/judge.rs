@@ -25,7 +25,7 @@ use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
-use cairn_store::segment::Segment;
+use cairn_store::segment::{Epoch, Segment};
 use cairn_store::steering::Rules;
 use cairn_store::time::WallTime;
 
@@ -316,7 +316,20 @@ impl Case<'_> {
             lag,
             verification: agent.status.evidence.verification,
             readiness: agent.status.evidence.readiness.clone(),
+            has_given_up: self.has_given_up(agent),
         })
+    }
+
+    /// A machine's failure counts until the application has served in a later epoch, on any machine.
+    fn has_given_up(&self, agent: &Agent<'_>) -> bool {
+        let record_of = |agent: &Agent<'_>| agent.status.evidence.readiness.as_ref().map(|it| it.track_record);
+        // A mark may be left from before the name was removed.
+        let is_past = |epoch: &Epoch| self.segment.is_some_and(|segment| *epoch <= segment.epoch);
+        let served_in = self.agents.iter().filter_map(|agent| record_of(agent)?.served_in).filter(is_past).max();
+        record_of(agent)
+            .and_then(|record| record.gave_up_in)
+            .filter(is_past)
+            .is_some_and(|epoch| Some(epoch) >= served_in)
     }
 
     fn is_excluded(&self, node: NodeId) -> bool {

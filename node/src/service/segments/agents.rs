@@ -75,7 +75,7 @@ impl Service {
             has_failed_elsewhere: failed_on.any(|node| segment.owner != Some(*node)),
             proven: application.and_then(|application| application.proven),
             has_standby: !standbys.is_empty(),
-            is_last_resort: !eligible.is_empty() && eligible.values().all(Standby::has_given_up),
+            is_last_resort: !eligible.is_empty() && eligible.values().all(|standby| standby.has_given_up),
             deputy: member.map(|member| Deputy { node: member.id, endpoint: member.profile.rpc.clone() }),
             barred: state.barred_versions(segment),
             scrub: Some(ScrubPace { period: self.core.limits.scrub_period, rate: self.core.limits.scrub_rate }),

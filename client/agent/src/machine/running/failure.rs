@@ -31,6 +31,7 @@ impl Running {
         }
         self.older = self.older.filter(|_| !up.is_steady());
         let restart = match self.restarts.next(up.is_steady()) {
+            Some(restart) if is_unserved => Restart { from: From::Here, ..restart },
             Some(restart) => restart,
             None if is_unserved && context.settings.standby => {
                 self.exhausted = Some(ended);
@@ -54,7 +55,7 @@ impl Running {
 
     /// Leaves a command that has served in none of its runs to the standbys.
     pub(super) fn leave_to_standbys(self, context: &mut Context<'_>, ended: Ended) -> Next<Self> {
-        context.memory.set_given_up(true);
+        context.memory.set_given_up(self.own.epoch);
         context.write();
         self.exit_after(context, ended)
     }

@@ -29,7 +29,7 @@ impl Running {
             }
             Event::Seen(..) => return self.lost(context, format!("{} has another owner", context.memory.name)),
             Event::Reviewed(history) => match self.exhausted {
-                Some(_) if history.situation.is_last_resort && !context.memory.serving.has_served() => {
+                Some(_) if history.situation.is_last_resort => {
                     let text = "the command has served on no standby either: restarting it here";
                     context.say(Topic::Restarting, self.own.saves.version, text);
                     self.choose_state(context, from);

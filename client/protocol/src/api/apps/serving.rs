@@ -1,5 +1,6 @@
 //! Whether an application serves its clients, and whether its standbys could.
 
+use cairn_store::segment::Epoch;
 use serde::{Deserialize, Serialize};
 
 /// The reason why an application that has been started serves no clients.
@@ -48,8 +49,18 @@ pub struct Readiness {
     pub obstacle: Option<String>,
     /// A digest of the program or the images that it would start. `None` if they cannot be compared.
     pub release: Option<String>,
-    /// Whether the application has left this machine because it served no clients, and has not run well here since.
-    pub has_given_up: bool,
+    /// The application's history on that machine.
+    pub track_record: TrackRecord,
+}
+
+/// The last ownerships of a machine in which an application has served, and has not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrackRecord {
+    /// The last epoch in which it has served for an hour.
+    pub served_in: Option<Epoch>,
+    /// The last epoch that the agent has ended because the application served no clients.
+    pub gave_up_in: Option<Epoch>,
 }
 
 /// The numbers of starts that followed an interruption, since an agent or a node has started.

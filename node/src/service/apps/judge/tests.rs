@@ -8,7 +8,7 @@ use cairn_client_protocol::status_file::Activity;
 use cairn_store::application::Failing;
 use cairn_store::id::SegmentId;
 use cairn_store::lease::Lease;
-use cairn_store::segment::{CopyState, Epoch, Version};
+use cairn_store::segment::{CopyState, Version};
 use cairn_store::time::LogTime;
 use uuid::Uuid;
 

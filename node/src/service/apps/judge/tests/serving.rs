@@ -3,7 +3,7 @@
 use cairn_client_protocol::api::apps::WarningKind::{
     self, NotServing, ReleaseDiffers, StandbyNotReady, UnsavedVolume,
 };
-use cairn_client_protocol::api::apps::{Disruption, DisruptionKind, Readiness, TakeoverCause};
+use cairn_client_protocol::api::apps::{Disruption, DisruptionKind, Readiness, TakeoverCause, TrackRecord};
 
 use super::*;
 
@@ -14,7 +14,7 @@ impl Scene {
 
     fn set_readiness(&mut self, node: u64, release: &str, obstacle: Option<&str>) {
         let readiness =
-            Readiness { release: Some(release.into()), obstacle: obstacle.map(Into::into), has_given_up: false };
+            Readiness { release: Some(release.into()), obstacle: obstacle.map(Into::into), ..Readiness::default() };
         self.status(node).evidence.readiness = Some(readiness);
     }
 
@@ -51,6 +51,23 @@ fn unready_standby_and_other_release_only_warn() {
     scene.set_readiness(2, "old", Some("eth1 is down"));
     assert_eq!(scene.findings(60), [(StandbyNotReady, false), (ReleaseDiffers, false)]);
     scene.check(60, Running, &[]);
+}
+
+#[test]
+fn standby_has_given_up_until_the_application_has_served_in_a_later_epoch() {
+    let mut scene = Scene::new();
+    Arc::make_mut(scene.state.segments.get_mut(&ID).unwrap()).epoch = Epoch(5);
+    scene.activity(1).epoch = Some(Epoch(5));
+    let has_given_up = |(served_in, gave_up_in): (Option<u64>, u64)| {
+        let owner = TrackRecord { served_in: served_in.map(Epoch), gave_up_in: None };
+        let standby = TrackRecord { served_in: Some(Epoch(3)), gave_up_in: Some(Epoch(gave_up_in)) };
+        for (node, track_record) in [(1, owner), (2, standby)] {
+            scene.status(node).evidence.readiness = Some(Readiness { track_record, ..Readiness::default() });
+        }
+        scene.check(0, Running, &[]).standbys[0].has_given_up
+    };
+    let cases = [(None, 3), (Some(2), 3), (Some(4), 3), (Some(9), 3), (None, 9)];
+    assert_eq!(cases.map(has_given_up), [true, true, false, true, false]);
 }
 
 #[test]
