@@ -29,13 +29,22 @@ pub(crate) struct Container {
     name: String,
     pub(crate) image: String,
     config: Config,
-    #[serde(default)]
-    pub(crate) host_config: HostConfig,
     /// Number of restarts by its policy.
     #[serde(default)]
     pub(crate) restart_count: u64,
     pub(crate) state: State,
     pub(crate) mounts: Vec<Mount>,
+    /// The end of its last run, if that has just been looked up.
+    #[serde(skip)]
+    pub(crate) ending: Option<Ending>,
+}
+
+/// The end of a container's run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ending {
+    pub(crate) code: i32,
+    /// Whether somebody has stopped or killed it through the engine.
+    pub(crate) is_requested: bool,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -57,18 +66,6 @@ pub(crate) struct State {
 pub(crate) struct Health {
     /// `starting`, `healthy` or `unhealthy`. Podman leaves it empty without a check.
     pub(crate) status: String,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct HostConfig {
-    pub(crate) restart_policy: Option<RestartPolicy>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct RestartPolicy {
-    pub(crate) name: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -165,6 +162,17 @@ impl Engine {
 
     pub(crate) async fn inspect(&self, ids: Vec<String>) -> Result<Vec<Container>, Report> {
         if ids.is_empty() { Ok(Vec::new()) } else { read_json(self.0.with(["container", "inspect"]).with(ids)).await }
+    }
+
+    /// Returns the end of a container's last run, if Docker still has its events. A restart resets the exit code.
+    pub(crate) async fn ending_of(&self, id: &str) -> Option<Ending> {
+        let format = "--format={{.Action}} {{.Actor.Attributes.exitCode}}";
+        let call = self.0.with(["events", "--since=5m", "--until=0s", format, &format!("--filter=container={id}")]);
+        let events = call.read().await.ok()?;
+        let mut earlier = events.lines().rev().skip_while(|line| !line.starts_with("die "));
+        let code = earlier.next()?.strip_prefix("die ")?.parse().ok()?;
+        let mut same_run = earlier.take_while(|line| !line.starts_with("start "));
+        Some(Ending { code, is_requested: same_run.any(|line| line.starts_with("kill ")) })
     }
 
     /// Runs a command of the engine on these containers, if there are any.

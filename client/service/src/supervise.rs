@@ -39,6 +39,8 @@ const CHECK_BACKOFF: Backoff = Backoff::doubling(POLL_INTERVAL, Duration::from_s
 const UNSETTLED_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which no container of a project may run. `compose up` stops the old ones before it starts the new ones.
 const RECREATION_MAX: Duration = Duration::from_secs(10);
+/// Interval at which an incomplete start is tried again.
+const START_RETRY: Duration = Duration::from_secs(10);
 /// Time for which the package manager may keep a unit stopped.
 const UPDATE_MAX: Duration = Duration::from_secs(30 * 60);
 /// Number of lines of a failed container's log that are repeated in the agent's.
@@ -75,6 +77,8 @@ struct Run<'a> {
     project: Option<(&'a Project, Vec<String>)>,
     /// Whether `compose up` has given up on a container that may yet become healthy.
     is_incomplete: bool,
+    /// The end of the last attempt to start the containers.
+    attempted_at: Instant,
     condition: Condition,
     findings: Findings,
     /// The containers at the last check.
@@ -101,6 +105,7 @@ impl<'a> Run<'a> {
             output,
             project,
             is_incomplete: false,
+            attempted_at: Instant::now(),
             condition: Condition::default(),
             findings: Findings::default(),
             containers: Vec::new(),
@@ -125,9 +130,12 @@ impl<'a> Run<'a> {
             (Err(_), _) => Vec::new(),
         };
         let is_new = |it: &Container| self.project.as_ref().is_some_and(|(_, earlier)| !earlier.contains(&it.id));
-        self.is_incomplete = started.is_err() && containers.iter().any(|it| is_new(it) && is_on_its_way(it));
+        let is_incomplete = started.is_err() && containers.iter().any(|it| is_new(it) && is_on_its_way(it));
+        let was_incomplete = std::mem::replace(&mut self.is_incomplete, is_incomplete);
+        self.attempted_at = Instant::now();
         match started {
-            Err(report) if self.is_incomplete => tracing::warn!("{}; waiting for the containers", report.message),
+            Err(_) if is_incomplete && was_incomplete => {}
+            Err(report) if is_incomplete => tracing::warn!("{}; waiting for the containers", report.message),
             started => started?,
         }
         if let Err(report) = check_mounts(self.workload, &containers).await {
@@ -168,10 +176,13 @@ impl<'a> Run<'a> {
             return Err(report);
         }
         let ended = self.workload.exit_code().await;
-        if matches!(self.workload.kind, Kind::Unit(..)) && ended == Ok(Some(0)) && packages::are_being_changed() {
+        if let (Kind::Unit(unit, _), Ok(Some(code))) = (&self.workload.kind, &ended)
+            && packages::are_being_changed()
+            && (*code == 0 || unit.has_failed_in_its_stop().await)
+        {
             let reason = "the package manager has stopped it for an update";
             self.report(self.findings.unsaved_mounts.clone(), Some(Disruption::new(DisruptionKind::Update, reason)));
-            return Ok((self.idle_since.get_or_insert_with(Instant::now).elapsed() >= UPDATE_MAX).then_some(0));
+            return Ok((self.idle_since.get_or_insert_with(Instant::now).elapsed() >= UPDATE_MAX).then_some(*code));
         }
         if let Ok(containers) = self.workload.containers().await {
             self.record(containers).await;
@@ -183,7 +194,9 @@ impl<'a> Run<'a> {
             if is_empty && self.idle_since.get_or_insert_with(Instant::now).elapsed() < RECREATION_MAX {
                 return Ok(None);
             }
-            if self.is_incomplete && !is_empty && !self.containers.iter().any(is_on_its_way) {
+            // The check of a container may itself depend on one that has not been started.
+            let is_due = self.attempted_at.elapsed() >= START_RETRY || !self.containers.iter().any(is_on_its_way);
+            if self.is_incomplete && !is_empty && is_due {
                 return self.settle_start(project.complete_start().await).await.map(|()| None);
             }
         }
@@ -198,6 +211,15 @@ impl<'a> Run<'a> {
     /// Judges the containers, and their mounts if they are new.
     async fn record(&mut self, mut containers: Vec<Container>) {
         containers.retain(|container| !container.is_one_off());
+        if let Some((project, _)) = self.project {
+            for container in &mut containers {
+                let before = self.containers.iter().find(|before| before.id == container.id);
+                let has_stopped = before.is_some_and(|before| before.state.running && !container.state.running);
+                if has_stopped || container.restart_count > before.map_or(0, |before| before.restart_count) {
+                    container.ending = project.engine.ending_of(&container.id).await;
+                }
+            }
+        }
         let ids = |containers: &[Container]| BTreeSet::from_iter(containers.iter().map(|it| it.id.clone()));
         let mut unsaved_mounts = self.findings.unsaved_mounts.clone();
         if ids(&containers) != ids(&self.containers) && !containers.is_empty() {

@@ -125,6 +125,12 @@ impl Unit {
         })
     }
 
+    /// Returns whether a failed unit has only reacted badly to its stop, as a JVM does with the exit code 143.
+    pub(crate) async fn has_failed_in_its_stop(&self) -> bool {
+        let shown = self.show(["Result", "ExecMainStatus"]).await;
+        shown.is_ok_and(|[result, status]| result == "timeout" || result == "exit-code" && status == "143")
+    }
+
     pub(crate) fn call(&self, verb: &str) -> Tool {
         systemctl(verb).with(["--", &self.0])
     }

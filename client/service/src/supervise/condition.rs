@@ -13,8 +13,8 @@ const CRASHES_MIN: u32 = 3;
 const RECOVERED_MIN: Duration = Duration::from_secs(10);
 /// Run after which its earlier crashes are forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
-/// The exit codes of a finished job, and of an end by SIGINT or SIGTERM.
-const CLEAN_CODES: [i32; 3] = [0, 130, 143];
+/// Run after which a container is a server, and no job that prepares the start of the others.
+const SERVER_AFTER: Duration = Duration::from_secs(30);
 
 /// The history of each container, by its id.
 #[derive(Default)]
@@ -26,6 +26,10 @@ struct Record {
     passed_in: Option<String>,
     restart_count: u64,
     crashes: Option<Crashes>,
+    /// The first check that has found it running.
+    running_since: Option<Duration>,
+    /// Whether it is a server that has crashed, and has no policy that restarts it.
+    is_dead: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -55,7 +59,7 @@ impl Condition {
             record.update(now, container);
             let (kind, what) = match (health_of(container), record.has_passed(container)) {
                 _ if record.keeps_crashing(now, container) => (DisruptionKind::Crashes, "keeps crashing"),
-                _ if has_crashed(container) => (DisruptionKind::Crashes, "has crashed, and is not restarted"),
+                _ if record.is_dead => (DisruptionKind::Crashes, "has crashed, and is not restarted"),
                 (Some("unhealthy"), true) => (DisruptionKind::Unhealthy, "is unhealthy"),
                 (Some("unhealthy"), false) => (DisruptionKind::NotReady, "has not been healthy since its start"),
                 (health, _) => {
@@ -72,14 +76,6 @@ impl Condition {
     }
 }
 
-/// A container that its policy would always restart has been stopped on purpose.
-fn has_crashed(container: &Container) -> bool {
-    let policy = container.host_config.restart_policy.as_ref().map(|policy| policy.name.as_str());
-    !container.state.running
-        && !CLEAN_CODES.contains(&container.state.exit_code)
-        && !matches!(policy, Some("always" | "unless-stopped"))
-}
-
 impl Record {
     fn update(&mut self, now: Duration, container: &Container) {
         if health_of(container) == Some("healthy") {
@@ -89,7 +85,15 @@ impl Record {
             .restart_count
             .saturating_sub(std::mem::replace(&mut self.restart_count, container.restart_count));
         self.crashes.take_if(|crashes| !container.state.restarting && crashes.last + FORGOTTEN_AFTER <= now);
-        if restarts > 0 {
+        let has_failed = container.ending.map(|ending| ending.code != 0 && !ending.is_requested);
+        if container.state.running {
+            self.running_since.get_or_insert(now);
+            self.is_dead = false;
+        } else if let Some(since) = self.running_since.take() {
+            self.is_dead = has_failed == Some(true) && since + SERVER_AFTER <= now;
+        }
+        // A policy also restarts a worker that has finished its work.
+        if restarts > 0 && has_failed != Some(false) {
             let crashes = self.crashes.get_or_insert(Crashes { count: 0, first: now, last: now });
             (crashes.count, crashes.last) =
                 (crashes.count.saturating_add(restarts.try_into().unwrap_or(u32::MAX)), now);
@@ -117,20 +121,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::engine::Ending;
 
-    /// Parses `STATUS RESTARTS [POLICY]`, where the status is a health, `running`, `restarting` or an exit code.
+    /// Parses `STATUS RESTARTS [ENDING]`, where the status is a health, `running`, `restarting` or `exited`.
     fn container((id, text): (usize, &str)) -> Container {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let (status, code) = (words[0], words[0].parse::<i32>().ok());
         let state = json!({
-            "Running": code.is_none(), "Restarting": status == "restarting", "ExitCode": code.unwrap_or(0),
-            "StartedAt": words[1], "Health": { "Status": status },
+            "Running": words[0] != "exited", "Restarting": words[0] == "restarting", "StartedAt": words[1],
+            "Health": { "Status": words[0] },
         });
         let container = json!({
             "Id": id.to_string(), "Name": "/db", "Image": "", "Config": {}, "Mounts": [], "State": state,
-            "RestartCount": words[1].parse::<u64>().unwrap(), "HostConfig": { "RestartPolicy": { "Name": words.get(2).unwrap_or(&"no") } },
+            "RestartCount": words[1].parse::<u64>().unwrap(),
         });
-        serde_json::from_value(container).unwrap()
+        let mut container: Container = serde_json::from_value(container).unwrap();
+        container.ending =
+            words.get(2).map(|how| Ending { code: (*how != "finished").into(), is_requested: *how == "stopped" });
+        container
     }
 
     /// Each step has its second, its containers, and the expected kind.
@@ -179,7 +186,15 @@ mod tests {
     }
 
     #[test]
-    fn finished_jobs_and_stopped_containers_have_not_crashed() {
-        check(&[(0, "0 0, 143 0, 137 9 always", None), (1, "1 0", Some(Crashes))]);
+    fn workers_jobs_and_stopped_containers_have_not_crashed() {
+        check(&[
+            (0, "running 1 finished", None),
+            (60, "running 2 finished", None),
+            (120, "running 3 finished", None),
+        ]);
+        check(&[(0, "running 0, exited 0 failed", None), (5, "exited 0 failed, exited 0", None)]);
+        for (how, expected) in [("stopped", None), ("finished", None), ("failed", Some(Crashes))] {
+            check(&[(0, "running 0", None), (60, &format!("exited 0 {how}"), expected), (70, "exited 0", expected)]);
+        }
     }
 }
