@@ -11,14 +11,18 @@ use cairn_client_guard::slice::Slice;
 use cairn_client_host::args::RunArgs;
 use cairn_client_host::findings::Installation;
 use cairn_client_host::program::{find_program, is_container_script};
+use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
+use cairn_store::proc::OWN_PROGRAM;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::compose::Project;
-use crate::engine::{Engine, Image};
+use crate::engine::{Engine, Image, read_json};
 use crate::run_command::RunCommand;
+use crate::tool::Tool;
 use crate::unit::Unit;
 use crate::unit::containers::Containers;
 use crate::volumes::resolved;
@@ -43,6 +47,14 @@ enum Subject {
     Unit(Unit),
 }
 
+/// The files of a Compose project, and its images.
+#[derive(Serialize, Deserialize)]
+struct Outline {
+    inputs: Vec<PathBuf>,
+    pulled: Vec<String>,
+    built: Vec<String>,
+}
+
 /// The checks of one agent.
 pub(crate) struct Inspector {
     state: PathBuf,
@@ -51,7 +63,7 @@ pub(crate) struct Inspector {
     /// The last program, with its release.
     hashed: Option<(Stamp, Option<String>)>,
     /// The project, with the stamps of its files. Reading it takes Compose up to a second.
-    project: Option<(Vec<Stamp>, Project)>,
+    project: Option<(Option<String>, Outline)>,
 }
 
 impl Inspector {
@@ -129,25 +141,33 @@ impl Inspector {
         Ok(self.hashed.insert(hashed?).1.clone())
     }
 
+    /// Only child processes read the project's files, which may be on this process's own mount.
     async fn check_project(&mut self, dir: &Path) -> Checked {
-        // The project's directory may be the state, and so on this process's own mount.
-        let stamps = async |project: &Project| {
-            let files = project.inputs();
-            spawn_blocking(move || Vec::from_iter(files.iter().map(|file| stamp_of(file)))).await.unwrap_or_default()
+        let stamps = async |outline: &Outline| {
+            Tool::new("stat").with(["-Lc", "%i %s %y"]).with(&outline.inputs).read().await.ok()
         };
         let project = match self.project.take() {
-            Some((known, project)) if known == stamps(&project).await => (known, project),
+            Some((known, outline)) if known.is_some() && known == stamps(&outline).await => (known, outline),
             _ => {
-                let project = Project::read(dir).await?;
-                (stamps(&project).await, project)
+                let outline = read_json(Tool::new(OWN_PROGRAM).with([Path::new("outline"), dir])).await?;
+                (stamps(&outline).await, outline)
             }
         };
-        let (_, project) = self.project.insert(project);
-        let [pulled, built] = project.images();
+        let (_, Outline { pulled, built, .. }) = self.project.insert(project);
+        let engine = Engine(Tool::new("docker"));
         // Two builds of the same source differ.
-        check_images(&project.engine, &built).await?;
-        check_images(&project.engine, &pulled).await
+        check_images(&engine, &Vec::from_iter(built.iter().map(String::as_str))).await?;
+        check_images(&engine, &Vec::from_iter(pulled.iter().map(String::as_str))).await
     }
+}
+
+/// Runs `cairn outline`, which prints the [`Outline`] of a project.
+pub async fn print_outline(dir: &Path, output: &Output) -> Result<u8, Report> {
+    let project = Project::read(dir).await?;
+    let [pulled, built] = project.images().map(|names| names.into_iter().map(Into::into).collect());
+    // The directory's time shows a new file.
+    let inputs = project.inputs().into_iter().filter(|file| file.exists()).chain([dir.into()]).collect();
+    output.print_line(&Outline { inputs, pulled, built }).map(|_| 0)
 }
 
 async fn check_images(engine: &Engine, names: &[&str]) -> Checked {

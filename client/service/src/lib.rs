@@ -40,6 +40,7 @@ use cairn_client_terminal::report::Report;
 
 pub use agent::run_agent;
 use args::ServiceCommand;
+pub use installation::print_outline;
 pub use supervise::supervise;
 
 /// Runs `cairn service`, and returns its exit code.

@@ -149,6 +149,9 @@ pub(crate) enum Command {
     /// Run containers or a unit as the command of a guard.
     #[command(hide = true)]
     Supervise(SuperviseArgs),
+    /// Print the files and the images of a Compose project for its agent.
+    #[command(hide = true)]
+    Outline { dir: PathBuf },
     /// Write the mapped pages of files through an agent's mount.
     #[command(hide = true)]
     Flush,

@@ -219,6 +219,7 @@ async fn run_command(
         Command::Run(args) => cairn_client_service::run_agent(&globals, *args).await,
         Command::Service { command } => cairn_client_service::run(&globals, command, output).await,
         Command::Supervise(args) => Box::pin(cairn_client_service::supervise(args, output)).await,
+        Command::Outline { dir } => Box::pin(cairn_client_service::print_outline(&dir, output)).await,
         Command::Embed(args) => Box::pin(embed::run(&globals, *args, output)).await,
         Command::Apps(args) => apps::run(&client, args, output).await,
         Command::Attend(args) => cairn_client_host::attend(&globals, *args).await,
