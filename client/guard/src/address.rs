@@ -82,7 +82,7 @@ impl Address {
         self.choose(own_networks()?).map_err(io::Error::other)
     }
 
-    /// Returns whether another machine replies for the address. Blocks for about a second.
+    /// Returns whether another machine replies for the address. Blocks for up to 3 s.
     pub fn is_elsewhere(self) -> io::Result<bool> {
         Ok(!self.is_here()? && probe::is_answered(&self.interface()?, self.ip())?)
     }

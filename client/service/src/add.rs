@@ -118,9 +118,7 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         workload.fetch_images().await?;
     }
     let has_listed_unsaved = listing::print(&plan, output).await;
-    if !plan.skips_questions {
-        address::check(&plan.run, &target, output).await?;
-    }
+    address::check(&plan.run, &target, output).await?;
     if changed || !is_active || is_refusing(&plan, &target).await? {
         if !is_active && let Target::Cluster { home, .. } = &target {
             // An agent that was started by hand has the lock.

@@ -41,10 +41,9 @@ pub struct AddArgs {
     /// Print the files, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Use the newest version even if the files on this machine are much larger, and --address even if another machine
-    /// replies for it.
+    /// Use the newest version even if the files on this machine are much larger.
     ///
-    /// If the files are over twice as large and at least 64 MiB larger, the command otherwise asks at a terminal, and exits
+    /// If they are over twice as large and at least 64 MiB larger, the command otherwise asks at a terminal, and exits
     /// with 4 without one. The unit does not get this flag.
     #[arg(long)]
     pub(crate) yes: bool,

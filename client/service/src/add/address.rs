@@ -36,7 +36,7 @@ pub(super) async fn check(run: &RunArgs, target: &Target, output: &Output) -> Re
             }
             Target::Bucket(_) => {}
         }
-        let hint = "choose an unused address; if a router replies for all addresses, pass --yes";
+        let hint = "choose an unused address";
         return Err(Error::new(Code::Conflict, format!("another machine of the network has the address {ip}"))
             .hint(hint)
             .into());

@@ -68,7 +68,7 @@ pub(super) async fn check(plan: &Plan, target: &Target, timeout: Duration, outpu
     };
     let places = Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(", ");
     output.note(table(["STATE", "SIZE", "FILES", "LAST CHANGE"], [row(&places, local), row(&title, saved)]));
-    if plan.skips_questions || !is_much_larger(local.bytes, saved.bytes) {
+    if plan.accepts_smaller_version || !is_much_larger(local.bytes, saved.bytes) {
         return Ok(());
     }
     let (here, there) = (bytes(local.bytes), bytes(saved.bytes));

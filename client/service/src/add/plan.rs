@@ -28,8 +28,8 @@ pub(super) struct Plan {
     /// The agent's arguments, with absolute paths.
     pub(super) run: RunArgs,
     pub(super) has_default_state: bool,
-    /// Whether the user has passed `--yes`.
-    pub(super) skips_questions: bool,
+    /// Whether the newest version may replace much larger local files.
+    pub(super) accepts_smaller_version: bool,
     /// `None` if the agent runs the command itself.
     pub(super) workload: Option<Workload>,
     /// The agent's unit comes last.
@@ -42,7 +42,8 @@ impl Plan {
         let has_default_state = run.state == Path::new(VOLUMES_STATE);
         complete(&mut run, has_default_state)?;
         check(&run)?;
-        let mut plan = Self { run, has_default_state, skips_questions: yes, workload: None, files: Vec::new() };
+        let mut plan =
+            Self { run, has_default_state, accepts_smaller_version: yes, workload: None, files: Vec::new() };
         let RunArgs { name, state, program, .. } = &plan.run;
         if let Some(unit) = &program.unit {
             check_containers_of(&Unit(unit.clone()), &plan.run, &flags).await?;
