@@ -16,6 +16,9 @@ use crate::tool::Tool;
 pub(crate) const LABEL: &str = "cairn.slice";
 /// The path at which each container mounts the gate.
 pub(crate) const GATE_TARGET: &str = "/.cairn-gate";
+/// The files that Compose searches for.
+pub(crate) const COMPOSE_FILES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// The client of an engine, with its global options.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,11 +8,10 @@ use std::{fs, io};
 
 use cairn_client_terminal::report::Report;
 
+use crate::engine::COMPOSE_FILES;
 use crate::env_file;
 use crate::files::{self, Generated, MARKER};
 
-/// The files that Compose searches for.
-const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The name of Cairn's file if [`LIST`] names it.
 pub(crate) const LISTED_OVERRIDE: &str = "compose.cairn.yaml";
 const LIST: &str = "COMPOSE_FILE";
@@ -39,11 +38,11 @@ impl Sources {
         let users: Vec<String> = if let Some(list) = env_file::value(&variables, LIST).filter(|it| !it.is_empty()) {
             list.split(':').filter(|name| *name != LISTED_OVERRIDE).map(Into::into).collect()
         } else {
-            let main = FILES.into_iter().find(|name| dir.join(name).is_file()).ok_or_else(|| {
+            let main = COMPOSE_FILES.into_iter().find(|name| dir.join(name).is_file()).ok_or_else(|| {
                 Report::invalid(format!("{} has no compose.yaml", dir.display()), "pass the project's directory")
             })?;
             let is_users = |name: &String| dir.join(name).exists() && !files::is_generated(&dir.join(name));
-            let users = FILES.into_iter().map(override_of).find(is_users);
+            let users = COMPOSE_FILES.into_iter().map(override_of).find(is_users);
             if users.is_none() {
                 own = override_of(main);
             }

@@ -11,6 +11,7 @@ use cairn_client_host::program::{is_container_script, is_engine, starts_containe
 use cairn_client_terminal::report::Report;
 
 use super::Unit;
+use crate::engine::COMPOSE_FILES;
 use crate::run_command::RunCommand;
 use crate::tool::quoted;
 
@@ -54,7 +55,10 @@ impl Unit {
         let disable = format!("systemctl disable --now {}", quoted(&id));
         let hint = match replacement(&command, &Path::new("/").join(folder.trim_start_matches('!'))) {
             Some(words) => format!("run `{disable}`, and then `{add} {words}`"),
-            None => format!("run `{disable}`, and then `{add} -- docker run …` or `{add} --compose DIR`"),
+            None => format!(
+                "run `{disable}`, and then `{add} -- docker run …` with the unit's variables filled in, or `{add} \
+                 --compose DIR` with its COMPOSE_FILE and COMPOSE_PROJECT_NAME in DIR/.env"
+            ),
         };
         Ok(Some(Report::invalid(
             format!("{id} starts a container that Cairn could not stop, so it could run twice"),
@@ -63,18 +67,27 @@ impl Unit {
     }
 }
 
-/// Returns the arguments with which the agent would run the same containers itself.
+/// Returns the arguments with which the agent would run the same containers itself, if they follow from the command alone.
 fn replacement(command: &[OsString], folder: &Path) -> Option<String> {
+    let words: Vec<&str> =
+        command.iter().map(|word| word.to_str().filter(|word| !word.contains('$'))).collect::<Option<_>>()?;
     if let Ok(run) = RunCommand::parse_any(command) {
         let words: Vec<String> = run.without_unit_options().iter().map(|word| quoted(word)).collect();
         return Some(format!("-- {}", words.join(" ")));
     }
-    let words: Vec<&str> = command.iter().filter_map(|word| word.to_str()).collect();
-    words.iter().take(2).find(|word| word.ends_with("docker-compose") || **word == "compose")?;
-    let mut values = words.iter().skip_while(|word| !["-f", "--file"].contains(word)).skip(1);
-    let file = values.next().copied().or_else(|| words.iter().find_map(|word| word.strip_prefix("--file=")));
-    let dir = folder.join(file.and_then(|file| Path::new(file).parent()).unwrap_or(Path::new("")));
-    Some(format!("--compose {}", quoted(dir.components().as_path().to_str()?)))
+    let arguments = match &words[..] {
+        [docker, "compose", rest @ ..] if Path::new(docker).ends_with("docker") => rest,
+        [compose, rest @ ..] if Path::new(compose).ends_with("docker-compose") => rest,
+        _ => return None,
+    };
+    let dir = match arguments {
+        ["up", ..] => folder.into(),
+        ["-f" | "--file", file, "up", ..] if COMPOSE_FILES.iter().any(|name| Path::new(file).ends_with(name)) => {
+            folder.join(file).parent()?.to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("--compose {}", quoted(dir.to_str()?)))
 }
 
 #[cfg(test)]
@@ -109,6 +122,10 @@ mod tests {
             ("/usr/bin/docker compose up", Some("--compose /srv")),
             ("/usr/bin/docker-compose -f shop/compose.yml up -d", Some("--compose /srv/shop")),
             ("docker start -a db", None),
+            ("docker run $OPTIONS db", None),
+            ("docker compose -f production.yml up", None),
+            ("docker compose -p shop up", None),
+            ("podman compose up", None),
         ];
         for (line, expected) in cases {
             assert_eq!(replacement(&words(line), "/srv".as_ref()).as_deref(), expected);
