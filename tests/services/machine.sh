@@ -368,8 +368,9 @@ updates_in_place() {
     [ "$(pgrep -f '^/proc/self/exe supervise')" = "$supervisors" ]
 }
 
-copies() {
-    find /srv /var/lib -maxdepth 3 -name '*.replaced*'
+update_on_a_standby() {
+    build_database new
+    dpkg -i updates/*.deb
 }
 
 killed_agents_are_fenced_while_docker_hangs() {
