@@ -76,7 +76,7 @@ volumes:
 END
 }
 
-# The unit that Podman's generator writes for a quadlet.
+# The unit that the generator of Podman 5.8 writes for a quadlet.
 install_quadlet() {
     install -d -o 1234 quadlet
     cat > /etc/systemd/system/quadlet.service <<'END'
@@ -86,16 +86,16 @@ KillMode=mixed
 Delegate=yes
 Type=notify
 NotifyAccess=all
-ExecStart=/usr/bin/podman run --name systemd-%N --cidfile=%t/%N.cid --replace --rm --cgroups=split --sdnotify=conmon -d \
+ExecStart=/usr/bin/podman run --name systemd-%N --replace --rm --cgroups=split --sdnotify=conmon -d \
     --env "NOTE=two words" -v /srv/quadlet:/data --publish 6384:6379 localhost/redis
-ExecStop=/usr/bin/podman rm -v -f -i --cidfile=%t/%N.cid
-ExecStopPost=-/usr/bin/podman rm -v -f -i --cidfile=%t/%N.cid
+ExecStop=/usr/bin/podman rm -v -f -i systemd-%N
+ExecStopPost=-/usr/bin/podman rm -v -f -i systemd-%N
 END
 }
 
 # `build_database RELEASE` stands for a pull.
 build_database() {
-    tar -C database -c . | docker import -c 'USER 1234' -c "ENV RELEASE=$1" -c 'CMD ["/start"]' - localhost/database
+    tar --sort=name -C database -c . | docker import -c 'USER 1234' -c "ENV RELEASE=$1" -c 'CMD ["/start"]' - localhost/database
 }
 
 # The images' user 1234 has a name on each machine, which has another number on the other one.
@@ -103,7 +103,7 @@ build_images() {
     if [ "$HOSTNAME" = h1 ]; then useradd -u 1234 first; else useradd -u 1234 second && useradd -u 1235 first; fi
     build_database old
     for engine in docker podman; do
-        tar -C image -c . | $engine import -c 'USER 1234' -c 'VOLUME /data' -c 'CMD ["redis-server", "/redis.conf"]' - localhost/redis
+        tar --sort=name -C image -c . | $engine import -c 'USER 1234' -c 'VOLUME /data' -c 'CMD ["redis-server", "/redis.conf"]' - localhost/redis
     done
 }
 
