@@ -136,9 +136,13 @@ impl BucketDeployment {
     }
 
     /// Gives the head an earlier content, which has the lease and the pins of its own time.
-    pub fn put_head_back(&self) {
+    ///
+    /// With `is_recent`, that is the content from before the last recovery. Otherwise it is any.
+    pub fn put_head_back(&self, is_recent: bool) {
         let heads = self.heads.borrow();
-        if let Some(head) = heads.get(self.rng.index(heads.len())) {
+        if let Some(head) =
+            heads.get(if is_recent { heads.len().saturating_sub(2) } else { self.rng.index(heads.len()) })
+        {
             tracing::info!("the operator puts an old head back");
             self.is_fenced.set(false);
             self.uploads.may_lack_pins.set(true);

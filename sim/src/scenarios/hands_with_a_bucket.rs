@@ -31,8 +31,9 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let script = async {
         deployment.until_recovered().await?;
         for _ in 0..ROUNDS {
-            match cluster.rng.below(6) {
+            match cluster.rng.below(7) {
                 0 => put_head_back(&cluster.rng, &deployment, &hands).await?,
+                1 => put_head_back_in_a_stop(&deployment, &hands).await?,
                 _ => meddle(&cluster.rng, &deployment, &hands).await?,
             }
             deployment.until_recovered().await?;
@@ -75,13 +76,30 @@ async fn meddle(rng: &SplitMix, deployment: &BucketDeployment, hands: &Hands<'_>
 }
 
 async fn put_head_back(rng: &SplitMix, deployment: &BucketDeployment, hands: &Hands<'_>) -> anyhow::Result<()> {
-    deployment.put_head_back();
+    deployment.put_head_back(false);
     delay(rng).await;
     if deployment.is_head_refused().await {
         hands.shut_down().await?;
         deployment.repair_head().await?;
         hands.boot(|_| true).await;
     }
+    Ok(())
+}
+
+/// Puts back a head that lacks the safety pin of a rollback. The other machine takes it, and must find that pin by itself.
+async fn put_head_back_in_a_stop(deployment: &BucketDeployment, hands: &Hands<'_>) -> anyhow::Result<()> {
+    deployment.roll_back().await;
+    deployment.until_recovered().await?;
+    let former = deployment.running().map(|site| site.machine.name.clone());
+    hands.shut_down().await?;
+    deployment.put_head_back(true);
+    if deployment.is_head_refused().await {
+        deployment.repair_head().await?;
+    }
+    hands.boot(|site| Some(&site.machine.name) != former.as_ref()).await;
+    deployment.until_recovered().await?;
+    hands.shut_down().await?;
+    hands.boot(|_| true).await;
     Ok(())
 }
 
