@@ -95,7 +95,7 @@ END
 
 # `build_database RELEASE` stands for a pull.
 build_database() {
-    tar --sort=name -C database -c . | docker import -c 'USER 1234' -c "ENV RELEASE=$1" -c 'CMD ["/start"]' - localhost/database
+    tar --sort=name --numeric-owner -C database -c . | docker import -c 'USER 1234' -c "ENV RELEASE=$1" -c 'CMD ["/start"]' - localhost/database
 }
 
 # The images' user 1234 has a name on each machine, which has another number on the other one.
@@ -103,7 +103,7 @@ build_images() {
     if [ "$HOSTNAME" = h1 ]; then useradd -u 1234 first; else useradd -u 1234 second && useradd -u 1235 first; fi
     build_database old
     for engine in docker podman; do
-        tar --sort=name -C image -c . | $engine import -c 'USER 1234' -c 'VOLUME /data' -c 'CMD ["redis-server", "/redis.conf"]' - localhost/redis
+        tar --sort=name --numeric-owner -C image -c . | $engine import -c 'USER 1234' -c 'VOLUME /data' -c 'CMD ["redis-server", "/redis.conf"]' - localhost/redis
     done
 }
 
