@@ -128,7 +128,7 @@ fn command_that_fails_on_half_a_checkpoint_falls_back_to_the_closed_one() {
 #[test]
 fn partial_states_never_evict_the_last_complete_version() {
     let cluster = Cluster::start(1, 0);
-    let script = r#"echo "whole" > "$CAIRN_STATE"
+    let script = r#"echo "whole" > "$CAIRN_STATE.new"; mv "$CAIRN_STATE.new" "$CAIRN_STATE"
         until [ -e "$CAIRN_STATE.go" ]; do sleep 0.05; done
         exec > "$CAIRN_STATE"
         for part in 1 2 3 4; do
