@@ -69,7 +69,8 @@ def keep_counting(address):
         except (OSError, ValueError, struct.error):
             continue
         with lock:
-            print("WRONG" if value <= before or value in confirmed else "ok", address, value, flush=True)
+            verdict = "WRONG" if value <= before or value in confirmed else "ok"
+            print(verdict, address, value, time.strftime("%T"), flush=True)
             confirmed.add(value)
 
 
