@@ -261,6 +261,11 @@ impl Links {
         self.level().max(Level::SECOND).min(self.supports)
     }
 
+    /// Returns the release of this node's program.
+    pub fn version(&self) -> &'static str {
+        if self.supports < Level::NEWEST { self.supports.release() } else { env!("CARGO_PKG_VERSION") }
+    }
+
     /// Connects with the handshake of a cluster at `level`.
     async fn greet_at(
         &self,

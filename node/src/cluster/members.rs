@@ -109,12 +109,14 @@ impl Cluster {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Asks every member which program it runs.
+    /// Asks every other member which program it runs. The cluster may still have this node's previous address.
     pub async fn upgrade(&self, state: &State) -> Upgrade {
-        let answers = self.hellos(members(state), REPLY_TIMEOUT).await;
-        let names = state.members.values().map(|member| member.profile.name.clone());
-        let programs = names.zip(answers).map(|(name, hello)| Program::new(name, hello.map(|hello| hello.version)));
-        Upgrade::new(state.level, programs.collect())
+        let others: Vec<_> = members(state).into_iter().filter(|member| member.id != self.me()).collect();
+        let answers = self.hellos(others, REPLY_TIMEOUT).await.into_iter().flatten();
+        let mut versions: BTreeMap<_, _> = answers.map(|hello| (hello.id, hello.version)).collect();
+        versions.insert(self.me(), self.links.version().into());
+        let program = |member: &Arc<Member>| Program::new(member.profile.name.clone(), versions.remove(&member.id));
+        Upgrade::new(state.level, state.members.values().map(program).collect())
     }
 
     /// Returns each member's `Hello`, in the order given. `None` if the member did not reply within `limit`.

@@ -9,7 +9,6 @@ use cairn_client_protocol::api::steer::RestoreKept;
 use cairn_client_protocol::api::upgrade::{CallBack, FinishUpgrade, Join, ShowLevel, ShowUpgrade};
 use cairn_client_protocol::api::{Hello, RemoveNodeRequest, RestoreRequest};
 use cairn_store::access::Right;
-use cairn_store::level::Level;
 use cairn_store::meta::{Command, SteerCommand};
 
 use super::{Handle, Reply};
@@ -34,8 +33,7 @@ impl Service {
             role: core.cluster.profile.role,
             spool: core.env.disk.spool(),
             data: core.cluster.profile.data.clone(),
-            version: if core.supports < Level::NEWEST { core.supports.release() } else { env!("CARGO_PKG_VERSION") }
-                .into(),
+            version: core.cluster.links.version().into(),
         }
     }
 }
