@@ -32,7 +32,7 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An application with an agent on each rival. The agents are standbys if the rivals are fenced.
 ///
-/// The checks of a [`Ledger`] assume one cluster whose disks never go back, so those of [`Uploads`] replace them.
+/// The checks of a `Ledger` assume one cluster whose disks never go back, so those of `Uploads` replace them.
 pub struct BucketDeployment {
     /// The agent of each machine.
     pub sites: Vec<Rc<Site>>,
