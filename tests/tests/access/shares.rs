@@ -150,19 +150,23 @@ fn unread_replies_use_up_only_the_share_of_their_own_key() {
     let labels: String = (0..32).map(|key| format!(" --label {key}={}", "\u{1}".repeat(255))).collect();
     modest.run(&n1.rpc, &format!("save long state{labels}")).expect(0);
     let show = json!({ "name": "long", "wait": { "secs": 60, "nanos": 0 } });
-    let unread = block_on(async {
-        let mut stream = introduce(&greedy, &n1).await;
-        let message = json!({ "Call": { "name": "show", "request": show } });
-        for id in 0..1000 {
-            let body = json!({ "Request": { "context": codec::context(), "id": id, "message": message } })
-                .to_string()
-                .into_bytes();
-            stream.write_u32(body.len().try_into().unwrap()).await.and(stream.write_all(&body).await).unwrap();
-        }
-        stream.flush().await.unwrap();
-        stream
-    });
+    let mut unread = block_on(introduce(&greedy, &n1));
+    let message = json!({ "Call": { "name": "show", "request": show } });
+    let mut ids = 0..;
+    let mut request = |count| {
+        block_on(async {
+            for id in ids.by_ref().take(count) {
+                let body = json!({ "Request": { "context": codec::context(), "id": id, "message": message } });
+                let body = body.to_string().into_bytes();
+                unread.write_u32(body.len().try_into().unwrap()).await.and(unread.write_all(&body).await).unwrap();
+            }
+            unread.flush().await.unwrap();
+        })
+    };
+    request(1000);
     until("the key's long replies are refused", || {
+        // The kernel's buffers may take some replies only after the last request, which frees their share.
+        request(1);
         let shown = block_on(async {
             let client = CairnJsonClient::new(Default::default(), codec::json(introduce(&greedy, &n1).await)).spawn();
             client.call(codec::context(), "show".into(), show.clone()).await
