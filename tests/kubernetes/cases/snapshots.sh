@@ -108,3 +108,22 @@ case_postgres_snapshot() {
         delete_snapshot "$database"
     done
 }
+
+# With one replica, one of the three leaders holds no copy of the source.
+case_copies_under_each_leader() {
+    local round
+    use_chart
+    need_snapshots
+    start_app app 2 'every: never, replicas: "1"'
+    for round in 1 2 3; do
+        write_note app "round-$round"
+        take_snapshot "round-$round" app
+        write_note app later
+        restore_claim "restored-$round" app "round-$round"
+        app "restored-$round" "restored-$round"
+        expect_note "restored-$round" "round-$round"
+        figure "a snapshot and its restore" "under host-$(leader)"
+        stop_app "restored-$round"
+        [ $round = 3 ] || change_leader
+    done
+}

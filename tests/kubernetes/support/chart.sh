@@ -80,6 +80,17 @@ current_image() { namespace=$SYSTEM field daemonset/cairn '.spec.template.spec.c
 other_image() { current_image | tr 12 21; }
 
 driver_on() { namespace=$SYSTEM pod_on "$1" app.kubernetes.io/name=cairn; }
+leader() { cairn node ls | jq -er '.nodes[] | select(.leader).name[-1:]'; }
+
+change_leader() {
+    local before
+    before=$(eventually leader)
+    while prints "$before" eventually leader > /dev/null; do
+        quietly kubectl delete pod --namespace $SYSTEM "$(driver_on "$before")"
+        await_chart
+    done
+}
+
 in_driver() { kubectl exec --namespace $SYSTEM "$(driver_on "$1")" -c driver -- "${@:2}"; }
 
 # events KIND/NAME REASON: prints their messages.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::file::Base;
 use cairn_client_protocol::api::history::TakeOptions;
-use cairn_client_protocol::api::{Code, Error, NodeState, VersionDetail};
+use cairn_client_protocol::api::{Code, Error, NodeState, Saved, VersionDetail};
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::save::{self, InMemory, SaveOptions};
 use cairn_client_terminal::report::Report;
@@ -68,18 +68,22 @@ pub(super) async fn once(
         if_version: Some(before.and_then(|before| before.summary.head).unwrap_or_default()),
         ..SaveOptions::new(target.name.clone(), ())
     };
-    match source.await? {
-        Source::Snapshot(name) => copy_newest(context, name, options).await,
-        Source::Volume(volume) => {
-            let name = names::parse(volume.segment().unwrap_or_default())?;
-            let is_new = !volume.is_used() && volume.parameters().is_some_and(|parameters| parameters.may_create);
-            if is_new && !has_data(context, &name).await? {
-                return save_empty(context.cairn, options).await;
-            }
-            await_fresh_save(context, &volume.metadata.uid, &name).await?;
-            copy_newest(context, name, options).await
-        }
+    let saved = match source.await? {
+        Source::Snapshot(name) => copy_newest(context, name, options).await?,
+        Source::Volume(volume) => copy_volume(context, &volume, options).await?,
+    };
+    // An owner would pass for a host with unsaved files.
+    Ok(context.cairn.release(context.cairn.new_request(), &saved.name, saved.epoch).await?)
+}
+
+async fn copy_volume(context: &Context<'_>, volume: &Volume, options: SaveOptions<()>) -> Result<Saved, Report> {
+    let name = names::parse(volume.segment().unwrap_or_default())?;
+    let is_new = !volume.is_used() && volume.parameters().is_some_and(|parameters| parameters.may_create);
+    if is_new && !has_data(context, &name).await? {
+        return save_empty(context.cairn, options).await;
     }
+    await_fresh_save(context, &volume.metadata.uid, &name).await?;
+    copy_newest(context, name, options).await
 }
 
 /// Returns whether a name that looks unused has a version. After a restore of etcd, only the bucket may have it.
@@ -126,7 +130,7 @@ async fn may_have_unsaved_files(cairn: &Client, name: &Name) -> Result<bool, Err
     Ok(shown.lease.is_some() || shown.summary.owner.is_some() && is_application(cairn, name).await?)
 }
 
-async fn copy_newest(context: &Context<'_>, name: Name, options: SaveOptions<()>) -> Result<(), Report> {
+async fn copy_newest(context: &Context<'_>, name: Name, options: SaveOptions<()>) -> Result<Saved, Report> {
     let members = context.members().await?;
     let shown = match context.cairn.show_newest(&name).await {
         Err(error) if error.code == Code::NotFound => None,
@@ -145,16 +149,15 @@ async fn copy_newest(context: &Context<'_>, name: Name, options: SaveOptions<()>
     let patch = empty_patch_file(size).map_err(|error| Report::internal(error.to_string()))?;
     let (options, ()) = options.with_source(InMemory { kind, bytes: patch.into(), spool_file: None });
     let base = Some(Base { name, version: Some(version) });
-    let saved = client.save_from_memory(SaveOptions { parent: Some(digest), base, ..options }).await?.saved;
-    // An owner would pass for a host with unsaved files.
-    Ok(client.release(client.new_request(), &saved.name, saved.epoch).await?)
+    // All hosts have their spool at one path, so the client would take the holder for this host's node.
+    let options = SaveOptions { parent: Some(digest), base, upload: true, ..options };
+    Ok(client.save_from_memory(options).await?.saved)
 }
 
 /// Saves the state of a volume that no pod has used.
-async fn save_empty(cairn: &Client, options: SaveOptions<()>) -> Result<(), Report> {
+async fn save_empty(cairn: &Client, options: SaveOptions<()>) -> Result<Saved, Report> {
     let failed = || Report::io("cannot create an empty directory");
     let empty = tempfile::tempdir().map_err(failed())?;
     fs::set_permissions(&empty, Permissions::from_mode(NEW_VOLUME_MODE)).map_err(failed())?;
-    cairn.save_version(options.with_source(save::Source::Tree(empty.path().into())).0).await?;
-    Ok(())
+    Ok(cairn.save_version(options.with_source(save::Source::Tree(empty.path().into())).0).await?.saved)
 }
