@@ -44,8 +44,10 @@ use crate::agent::plugin::Reason;
 use crate::agent::pods::Pods;
 use crate::agent::spec::{POD_GRACE, Spec};
 use crate::agent::target;
+use crate::message::describe;
 use crate::names::DISCARD_ANNOTATION;
 use crate::room::Room;
+use crate::sharing;
 use demand::Condition;
 use supervisor::{Shared, Supervisor};
 
@@ -135,6 +137,7 @@ impl Volumes {
 
     pub(super) async fn publish(&self, spec: Spec, pod: Pod, flags: MsFlags) -> Result<(), Status> {
         let dir = self.dir(&spec.name);
+        self.check_unshared(&spec.name, &pod).await?;
         // The volume may have left this host since the kubelet has staged it.
         self.stage(spec.clone()).await?;
         if spec.parameters.may_create {
@@ -149,6 +152,18 @@ impl Volumes {
         published.inspect_err(|status| {
             self.shared.kube.on_volume(spec.name.as_str(), Event::warning("FailedMount", &status.message));
         })
+    }
+
+    /// Refuses a pod whose volume has the name of another one. The kubelet stages both as one, so only a publish can.
+    async fn check_unshared(&self, name: &Name, pod: &Pod) -> Result<(), Status> {
+        let Ok(all) = timeout(SHORT_CALL_MAX, self.shared.kube.volumes().objects()).await else {
+            return Err(Code::Aborted.because("the API server has not listed the volumes yet; wait for it"));
+        };
+        let volume = target::volume_name(&pod.target).unwrap_or_default().to_string_lossy();
+        let Err(report) = sharing::check(&volume, name.as_str(), all.values()) else { return Ok(()) };
+        // The stage must not keep the lease from the other volume's pods.
+        self.dismiss_if_unused(&self.dir(name)).await?;
+        Err(Code::Aborted.because(describe(&report)))
     }
 
     /// Unmounts the volume. For the last pod, also waits up to [`CALL_MAX`] for the last save: Kubernetes removes a pod,

@@ -1,4 +1,4 @@
-//! Warns of the claims that would not get their data back, although their class says so.
+//! Warns of the claims that would not get their data back although their class says so, or that wait for their files.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use super::context::Context;
 use crate::events::Event;
 use crate::objects::{Claim, ObjectRef, Volume};
 use crate::parameters::RESTORE;
+use crate::sharing;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Age of a save from which its missing upload is reported.
@@ -17,10 +18,12 @@ const LAG_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(context: &Context<'_>) -> Infallible {
     loop {
-        for volume in context.volumes.objects().await.values() {
-            if let Some(claim) = volume.bound_claim()
-                && let Some(message) = trouble(context, volume, claim).await
-            {
+        let all = context.volumes.objects().await;
+        for volume in all.values() {
+            let Some((claim, segment)) = volume.bound_claim().zip(volume.segment()) else { continue };
+            if let Err(report) = sharing::check(&volume.metadata.name, segment, all.values()) {
+                context.kube.on_claim(claim, Event::failure("VolumeShared", &report));
+            } else if let Some(message) = trouble(context, volume, claim).await {
                 context.kube.on_claim(claim, Event::warning("NotBackedUp", message));
             }
         }

@@ -24,6 +24,7 @@ use crate::agent::head_start::is_application;
 use crate::agent::spec::REPLICAS_DEFAULT;
 use crate::names::{self, COPY_LABEL, SAVE_DONE_ANNOTATION, SAVE_WANTED_ANNOTATION, SIZE_LABEL};
 use crate::objects::Volume;
+use crate::sharing;
 
 /// Longest wait for the source's host to save it.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -78,6 +79,7 @@ pub(super) async fn once(
 
 async fn copy_volume(context: &Context<'_>, volume: &Volume, options: SaveOptions<()>) -> Result<Saved, Report> {
     let name = names::parse(volume.segment().unwrap_or_default())?;
+    sharing::check(&volume.metadata.name, name.as_str(), context.volumes.objects().await.values())?;
     let is_new = !volume.is_used() && volume.parameters().is_some_and(|parameters| parameters.may_create);
     if is_new && !has_data(context, &name).await? {
         return save_empty(context.cairn, options).await;

@@ -17,6 +17,7 @@ use crate::events::Event;
 use crate::message::describe;
 use crate::names::{self, SIZE_LABEL, SNAPSHOT_PREFIX};
 use crate::objects::{Content, ObjectRef, Volume};
+use crate::sharing::user_of;
 
 /// The snapshot controller sets this finalizer, and the driver removes it.
 const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
@@ -91,7 +92,13 @@ async fn is_disposable(context: &Context<'_>, content: &Content, name: &Name) ->
 async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
     if let Some(handle) = &content.spec.source.volume_handle {
         let volumes = context.volumes.objects().await;
-        let volume = volumes.values().find(|it| it.segment() == Some(handle) && it.bound_claim().is_some());
+        let volume = user_of(handle, volumes.values());
+        // The content names only the segment, which a waiting volume in another namespace may have too.
+        let namespace = &content.spec.volume_snapshot_ref.namespace;
+        if volume.and_then(Volume::bound_claim).is_some_and(|claim| claim.namespace != *namespace) {
+            let message = format!("a claim in another namespace uses {handle}");
+            return Err(Report::invalid(message, "see the events of this snapshot's claim"));
+        }
         let size = volume.and_then(|volume| volume.spec.capacity.bytes());
         let deleted = || Report::invalid(format!("the claim of {handle} was deleted"), "delete this snapshot");
         let source = async { Ok(Source::Volume(volume.ok_or_else(deleted)?.clone().into())) };

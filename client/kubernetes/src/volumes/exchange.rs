@@ -16,22 +16,25 @@ use super::demand::Condition;
 use crate::handle::Kubernetes;
 use crate::names::{DISCARD_ANNOTATION, HOST_ANNOTATION, SAVE_DONE_ANNOTATION, SAVE_WANTED_ANNOTATION};
 use crate::objects::Volume;
+use crate::sharing::user_of;
 
 const PASS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the size of a name's volume in bytes, if that is known.
 pub(super) fn size_of(kube: &Kubernetes, name: &Name) -> Option<u64> {
     let volumes = kube.volumes().known()?;
-    let volume = volumes.values().find(|it| it.segment() == Some(name.as_str()) && it.bound_claim().is_some());
-    volume?.spec.capacity.bytes()
+    user_of(name.as_str(), volumes.values())?.spec.capacity.bytes()
 }
 
 pub(crate) async fn run(volumes: &Volumes) -> Infallible {
     let kube = &volumes.shared.kube;
     loop {
-        for volume in kube.volumes().objects().await.values() {
+        let all = kube.volumes().objects().await;
+        for volume in all.values() {
             let Some(name) = volume.name() else { continue };
-            let staged = volumes.shared.staged().get(&name).filter(|_| volume.bound_claim().is_some()).cloned();
+            let is_user =
+                || user_of(name.as_str(), all.values()).is_some_and(|it| it.metadata.uid == volume.metadata.uid);
+            let staged = volumes.shared.staged().get(&name).filter(|_| is_user()).cloned();
             let condition = staged.map(|condition| {
                 condition.send_if_modified(|condition| follow(condition, volume, Moment::now().since_boot()));
                 condition.borrow().clone()
