@@ -59,6 +59,11 @@ impl Error {
         matches!(self, Self::Refused { status, .. } if *status == expected)
     }
 
+    /// Returns whether the object is missing or, for a list, whether its kind is not installed.
+    pub(super) fn is_not_found(&self) -> bool {
+        self.is(StatusCode::NOT_FOUND)
+    }
+
     pub(super) fn is_throttled(&self) -> bool {
         self.is(StatusCode::TOO_MANY_REQUESTS)
     }
@@ -155,7 +160,7 @@ impl Api {
             return Ok(None);
         }
         match self.fetch::<T>(namespace, name, &[]).await {
-            Err(error) if error.is(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) if error.is_not_found() => Ok(None),
             response => decode(response?).await.map(Some),
         }
     }
@@ -265,7 +270,7 @@ impl Api {
 
     async fn change(&self, request: RequestBuilder, content_type: &str, body: &Value) -> Result<bool, Error> {
         match self.send(request.header(CONTENT_TYPE, content_type).body(body.to_string())).await {
-            Err(error) if error.is(StatusCode::CONFLICT) || error.is(StatusCode::NOT_FOUND) => Ok(false),
+            Err(error) if error.is(StatusCode::CONFLICT) || error.is_not_found() => Ok(false),
             response => read(response?).await.map(|_| true),
         }
     }

@@ -31,11 +31,9 @@ pub(crate) fn plan<'a>(
     if volume.status.phase == "Bound" || metadata.is_terminating() && !has_finalizer {
         return None;
     }
-    if volume.status.phase == "Released"
+    if volume.released_claim().is_some()
         && volume.spec.persistent_volume_reclaim_policy == "Delete"
         && metadata.annotation(PROVISIONED_BY) == Some(DRIVER)
-        // An operator clears the uid to bind the volume again, and the phase follows only later.
-        && volume.spec.claim_ref.as_ref().is_some_and(|claim| !claim.uid.is_empty())
     {
         let is_shared = all.any(|other| other.metadata.uid != metadata.uid && other.segment() == volume.segment());
         return if is_shared { Some(Reclaim::Object) } else { plan_deletion(volume, now) };

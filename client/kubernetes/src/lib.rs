@@ -5,7 +5,7 @@
 //! - `agent`: the agent and the guard of one volume;
 //! - `control`: creates and deletes volumes, and moves pods off failed hosts; `health`: checks this host;
 //! - `disposal`: decides what remains of a deleted claim; `room`: judges whether a volume fits; [`quantity`]: its size;
-//! - `sharing`: keeps two volumes off the same files;
+//! - `pending_copies`: keeps a deleted claim's volume for its clones and snapshots; `sharing`: keeps two volumes off the same files;
 //! - `rollout`: makes an upgrade wait for disruption budgets;
 //! - `api`, `objects`: the client of the API server; `events`: reports to users; `handle`: both together;
 //! - `names`: the names that Cairn and Kubernetes use for each other's objects; `message`: an error as text.
@@ -63,6 +63,7 @@ mod message;
 mod names;
 mod objects;
 mod parameters;
+mod pending_copies;
 pub mod quantity;
 mod rollout;
 mod room;

@@ -189,7 +189,18 @@ pub(super) struct Resources {
     pub(super) requests: Storage,
 }
 
+impl DataSource {
+    pub(super) fn is_claim(&self) -> bool {
+        self.api_group.as_deref().unwrap_or_default().is_empty() && self.kind == "PersistentVolumeClaim"
+    }
+}
+
 impl Claim {
+    /// Returns the provisioner to which Kubernetes has handed the claim, once no existing volume fits.
+    pub(super) fn provisioner(&self) -> Option<&str> {
+        self.metadata.annotation("volume.kubernetes.io/storage-provisioner")
+    }
+
     /// Returns whether the claim lives only as long as its pod.
     pub(super) fn is_ephemeral(&self) -> bool {
         self.metadata.owner_references.iter().any(|owner| owner.kind == "Pod")
@@ -244,6 +255,11 @@ impl Volume {
 
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {
         self.spec.claim_ref.as_ref().filter(|_| self.status.phase == "Bound")
+    }
+
+    /// Returns the deleted claim. An operator clears its uid to bind the volume again, and the phase follows only later.
+    pub(super) fn released_claim(&self) -> Option<&ObjectRef> {
+        self.spec.claim_ref.as_ref().filter(|claim| self.status.phase == "Released" && !claim.uid.is_empty())
     }
 }
 

@@ -127,3 +127,29 @@ case_copies_under_each_leader() {
         [ $round = 3 ] || change_leader
     done
 }
+
+# The clones' class is missing at first, so their source is certainly deleted before they are filled.
+case_source_outlives_its_pending_copies() {
+    local volume name
+    use_chart
+    start_app old 2 'every: never'
+    write_note old only-copy
+    volume=$(volume_of old)
+    stop_app old
+    clone_claim new late old
+    size=1Mi clone_claim small late old
+    quietly k delete pvc old
+    namespace=default await_event "PersistentVolume/$volume" VolumeFailedDelete 'the clone .* waits'
+    # Neither a later claim of that name nor a later clone changes the source.
+    start_app old 1 'every: never'
+    write_note old unrelated
+    clone_claim later late old
+    class late ''
+    for name in new later; do app $name $name; done
+    expect_note new only-copy
+    expect_note later unrelated
+    await_claim_event small ProvisioningFailed 'at least that size'
+    expect "the source" "$(field "pv/$volume" .status.phase)" Released
+    quietly k delete pvc small
+    await "the source is deleted" is_gone "pv/$volume"
+}

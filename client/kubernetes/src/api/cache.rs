@@ -59,7 +59,7 @@ impl<T: Resource> Cache<T> {
             match self.watch(api, &mut version).await {
                 Ok(()) => retry.reset(),
                 // The kind is a custom resource that is not installed.
-                Err(error) if error.is(StatusCode::NOT_FOUND) => version.clear(),
+                Err(error) if error.is_not_found() => version.clear(),
                 Err(error) => tracing::warn!(collection = T::PLURAL, %error, "cannot watch"),
             }
             tokio::time::sleep(retry.next_delay()).await;

@@ -21,8 +21,6 @@ use crate::names::{self, DRIVER, ELSEWHERE_PREFIX, FINALIZER, MEMBER_LABEL, PROV
 use crate::objects::{Claim, Class, Volume};
 use crate::parameters::{self, Parameters};
 
-/// Annotation with which Kubernetes hands a claim to a provisioner, once no existing volume fits.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Annotation that older charts use in place of `storageClassName`.
 const LEGACY_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
@@ -100,7 +98,7 @@ async fn fill(
 }
 
 fn needs_volume(claim: &Claim) -> bool {
-    claim.metadata.annotation(PROVISIONER) == Some(DRIVER)
+    claim.provisioner() == Some(DRIVER)
         && claim.spec.volume_name.is_empty()
         && !claim.metadata.is_terminating()
 }

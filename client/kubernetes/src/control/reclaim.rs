@@ -1,7 +1,7 @@
 //! Applies the reclaim policy of volumes whose claims were deleted.
 //!
 //! Kubernetes keeps a claim while a pod uses it, and Cairn keeps a segment while it is leased. The data of a static
-//! volume is never deleted, and neither is a version that an operator has pinned.
+//! volume is never deleted, and neither is a version that an operator has pinned. A volume outlives its pending copies.
 
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
@@ -18,6 +18,7 @@ use crate::disposal::{Reclaim, plan};
 use crate::events::{Event, Subject};
 use crate::names::{DISCARD_ANNOTATION, FINALIZER};
 use crate::objects::{Claim, ObjectRef, Pod, Volume};
+use crate::pending_copies;
 
 /// Time for which a failed deletion is not reported, because the volume's last save may still be running.
 const QUIET_WAIT: Duration = Duration::from_secs(20);
@@ -56,6 +57,12 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     let is_current = same.iter().any(|other| other.metadata.resource_version == metadata.resource_version);
     if has_heir || !is_current || plan(volume, same.iter(), SystemTime::now()) != Some(reclaim) {
         return Ok(());
+    }
+    if let Some(copy) = pending_copies::find(context.api, volume).await? {
+        return Err(Report::invalid(
+            format!("{copy} waits for the data of this volume"),
+            "see its events, or delete it",
+        ));
     }
     if same.len() == 1 {
         check_left(context, volume).await?;

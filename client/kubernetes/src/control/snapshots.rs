@@ -92,9 +92,12 @@ async fn is_disposable(context: &Context<'_>, content: &Content, name: &Name) ->
 async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
     if let Some(handle) = &content.spec.source.volume_handle {
         let volumes = context.volumes.objects().await;
-        let volume = user_of(handle, volumes.values());
-        // The content names only the segment, which a waiting volume in another namespace may have too.
         let namespace = &content.spec.volume_snapshot_ref.namespace;
+        let is_released = |volume: &&Volume| {
+            volume.segment() == Some(handle) && volume.released_claim().is_some_and(|it| it.namespace == *namespace)
+        };
+        let volume = user_of(handle, volumes.values()).or_else(|| volumes.values().find(is_released));
+        // The content names only the segment, which a waiting volume in another namespace may have too.
         if volume.and_then(Volume::bound_claim).is_some_and(|claim| claim.namespace != *namespace) {
             let message = format!("a claim in another namespace uses {handle}");
             return Err(Report::invalid(message, "see the events of this snapshot's claim"));

@@ -9,7 +9,21 @@ use super::{Metadata, ObjectRef};
 pub(crate) struct Snapshot {
     pub(crate) metadata: Metadata,
     #[serde(default)]
+    pub(crate) spec: SnapshotSpec,
+    #[serde(default)]
     pub(crate) status: SnapshotStatus,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SnapshotSpec {
+    pub(crate) source: SnapshotSource,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct SnapshotSource {
+    pub(crate) persistent_volume_claim_name: String,
 }
 
 #[derive(Clone, Default, Deserialize)]

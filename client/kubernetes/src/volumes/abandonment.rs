@@ -11,6 +11,7 @@ use crate::disposal::{self, Reclaim};
 use crate::handle::Kubernetes;
 use crate::names::DISCARD_ANNOTATION;
 use crate::objects::Volume;
+use crate::pending_copies;
 
 /// Returns whether the unsaved files of a volume without pods may be deleted. An annotation permits that only once.
 pub(super) async fn take_permission(kube: &Kubernetes, name: &Name, has_failed: bool) -> bool {
@@ -21,11 +22,16 @@ pub(super) async fn take_permission(kube: &Kubernetes, name: &Name, has_failed: 
     {
         return kube.api().annotate(volume, json!({ DISCARD_ANNOTATION: null })).await.unwrap_or(false);
     }
+    if to_be_deleted(&cached).is_none() {
+        return false;
+    }
     // The cache may have missed a change of the policy.
-    is_to_be_deleted(&cached) && kube.api().list("", &[], has_name).await.is_ok_and(|(all, _)| is_to_be_deleted(&all))
+    let Ok((current, _)) = kube.api().list("", &[], has_name).await else { return false };
+    let Some(volume) = to_be_deleted(&current) else { return false };
+    matches!(pending_copies::find(kube.api(), volume).await, Ok(None))
 }
 
-fn is_to_be_deleted(volumes: &[Volume]) -> bool {
+fn to_be_deleted(volumes: &[Volume]) -> Option<&Volume> {
     let plan = |volume| disposal::plan(volume, volumes.iter(), SystemTime::now());
-    volumes.iter().any(|volume| plan(volume).is_some_and(Reclaim::deletes_data))
+    volumes.iter().find(|volume| plan(volume).is_some_and(Reclaim::deletes_data))
 }

@@ -7,6 +7,7 @@ use crate::api::Api;
 use crate::control::copy::Source;
 use crate::names::{self, DRIVER, SOURCE_ANNOTATION};
 use crate::objects::{Claim, Content, DataSource, Resource, Snapshot, Volume};
+use crate::pending_copies::is_source_of;
 
 /// A source with its size in bytes, if that is known.
 type Found = (Source, Option<u64>);
@@ -42,7 +43,7 @@ pub(super) async fn find(
     }
     let DataSource { api_group, kind, name, .. } = wanted;
     let (source, size) = match (api_group.as_deref().unwrap_or_default(), kind.as_str()) {
-        ("", "PersistentVolumeClaim") => of_claim(api, &get(api, claim, wanted).await?).await?,
+        _ if wanted.is_claim() => of_claim(api, claim, wanted).await?,
         ("snapshot.storage.k8s.io", "VolumeSnapshot") => of_snapshot(api, &get(api, claim, wanted).await?).await?,
         _ => {
             let hint = "wait for its populator, or name a VolumeSnapshot or a PersistentVolumeClaim";
@@ -70,13 +71,15 @@ async fn get<T: Resource>(api: &Api, claim: &Claim, DataSource { kind, name, .. 
     })
 }
 
-async fn of_claim(api: &Api, claim: &Claim) -> Result<Found, Report> {
-    let reference = claim.metadata.reference();
-    let volume = api.get::<Volume>("", &claim.spec.volume_name).await?;
-    let volume =
-        volume.filter(|it| it.bound_claim() == Some(&reference)).ok_or_else(|| not_ready(&reference.name))?;
+async fn of_claim(api: &Api, clone: &Claim, wanted: &DataSource) -> Result<Found, Report> {
+    let (volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
+    // A released volume goes before that of a later claim with the same name.
+    let Some(volume) = volumes.into_iter().min_by_key(|it| (it.bound_claim().is_some(), it.status.phase_since())) else {
+        get::<Claim>(api, clone, wanted).await?;
+        return Err(not_ready(&wanted.name));
+    };
     if volume.segment().is_none() {
-        return Err(of_other_driver(&reference.name));
+        return Err(of_other_driver(&wanted.name));
     }
     let size = volume.spec.capacity.bytes();
     Ok((Source::Volume(volume.into()), size))

@@ -1,0 +1,109 @@
+//! Finds the clones and snapshots that were requested before their source's claim was deleted.
+//!
+//! One change of the manifests may add a clone and delete its source. The released volume then stays until the copy is
+//! complete or deleted. A finalizer on the claim would come too late, and would block its namespace after an
+//! uninstallation.
+
+use crate::api::{Api, Error};
+use crate::names::{DRIVER, SOURCE_ANNOTATION};
+use crate::objects::{Claim, Content, Metadata, Resource, Snapshot, Volume};
+
+/// Describes one copy that waits for a released volume. It asks the API server, because a cache may lack that copy.
+pub(crate) async fn find(api: &Api, volume: &Volume) -> Result<Option<String>, Error> {
+    let Some(former) = volume.released_claim() else { return Ok(None) };
+    let namespace = &former.namespace;
+    if let Some(clone) = first(api, namespace, |claim| is_pending(claim) && is_source_of(volume, claim)).await? {
+        return Ok(Some(format!("the clone {namespace}/{}", clone.metadata.name)));
+    }
+    // The snapshot controller creates a content before it binds the snapshot, so this order misses neither.
+    let is_unbound = |snapshot: &Snapshot| {
+        snapshot.status.bound_volume_snapshot_content_name.is_empty()
+            && !snapshot.metadata.is_terminating()
+            && is_meant(volume, &snapshot.metadata, &snapshot.spec.source.persistent_volume_claim_name)
+    };
+    let is_untaken = |Content { metadata, spec, status }: &Content| {
+        let has_source = spec.driver == DRIVER && spec.source.volume_handle.as_deref() == volume.segment();
+        has_source
+            && spec.volume_snapshot_ref.namespace == *namespace
+            && !status.ready_to_use
+            && !metadata.is_terminating()
+    };
+    let name = match first(api, namespace, is_unbound).await? {
+        Some(snapshot) => Some(snapshot.metadata.name),
+        None => first(api, "", is_untaken).await?.map(|content| content.spec.volume_snapshot_ref.name),
+    };
+    Ok(name.map(|name| format!("the snapshot {namespace}/{name}")))
+}
+
+/// Returns whether a claim is a clone of the claim that a volume has, or had when the clone was created.
+pub(crate) fn is_source_of(volume: &Volume, clone: &Claim) -> bool {
+    clone.spec.data_source_ref.as_ref().is_some_and(|source| {
+        source.is_claim() && source.name != clone.metadata.name && is_meant(volume, &clone.metadata, &source.name)
+    })
+}
+
+/// Returns whether a request that names a claim in its own namespace means this volume.
+fn is_meant(volume: &Volume, request: &Metadata, claim: &str) -> bool {
+    let was_in_time = || volume.status.phase_since().is_none_or(|release| request.created() <= Some(release));
+    let known = volume.bound_claim().or_else(|| volume.released_claim().filter(|_| was_in_time()));
+    known.is_some_and(|known| known.namespace == request.namespace && known.name == claim)
+}
+
+/// Returns whether Cairn may still have to fill a claim.
+fn is_pending(claim: &Claim) -> bool {
+    claim.spec.volume_name.is_empty()
+        && !claim.metadata.is_terminating()
+        && claim.provisioner().is_none_or(|provisioner| provisioner == DRIVER)
+        && claim.metadata.annotation(SOURCE_ANNOTATION) != Some("ignore")
+}
+
+async fn first<T: Resource>(api: &Api, namespace: &str, keep: impl Fn(&T) -> bool) -> Result<Option<T>, Error> {
+    match api.list(namespace, &[], keep).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        listed => Ok(listed?.0.into_iter().next()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn released_volume_is_the_source_of_clones_that_were_created_before_its_release() {
+        for (facts, expected) in [
+            ("", true),
+            ("same-second", true),
+            ("later", false),
+            ("later bound", true),
+            ("elsewhere", false),
+            ("successor", false),
+            ("of-a-snapshot", false),
+        ] {
+            let choose = |fact, then, otherwise| if facts.contains(fact) { then } else { otherwise };
+            let volume = json!({
+                "metadata": {},
+                "spec": { "claimRef": { "namespace": "shop", "name": "old", "uid": "1" } },
+                "status": {
+                    "phase": choose("bound", "Bound", "Released"),
+                    "lastPhaseTransitionTime": "2027-01-01T00:00:05Z",
+                },
+            });
+            let second = choose("later", "06", choose("same-second", "05", "04"));
+            let clone = json!({
+                "metadata": {
+                    "namespace": choose("elsewhere", "other", "shop"),
+                    "name": choose("successor", "old", "new"),
+                    "creationTimestamp": format!("2027-01-01T00:00:{second}Z"),
+                },
+                "spec": { "dataSourceRef": {
+                    "kind": choose("of-a-snapshot", "VolumeSnapshot", "PersistentVolumeClaim"),
+                    "name": "old",
+                } },
+            });
+            let (volume, clone) = (serde_json::from_value(volume).unwrap(), serde_json::from_value(clone).unwrap());
+            assert_eq!(is_source_of(&volume, &clone), expected, "{facts}");
+        }
+    }
+}
