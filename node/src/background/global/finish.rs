@@ -6,10 +6,11 @@ use std::time::Duration;
 use cairn_store::id::SegmentId;
 use cairn_store::meta::State;
 use cairn_store::plan::archive::lag::newest_archived;
-use cairn_store::plan::archive::{Rule, waits};
+use cairn_store::plan::archive::{Rule, history, waits};
 use cairn_store::segment::Version;
 use futures::future::BoxFuture;
 
+use super::histories;
 use crate::cluster::planning::backlog;
 use crate::core::Core;
 
@@ -86,11 +87,16 @@ async fn has_reached(core: &Core, targets: &BTreeMap<SegmentId, Version>) -> boo
 async fn pending(core: &Core, state: State) -> BTreeSet<(SegmentId, Version)> {
     let me = core.me();
     let rule = Rule { me: Some(me), most: usize::MAX, ..core.global.archive_rule(&state, false) };
-    let has_other_uploader =
-        state.tiers.keys().any(|node| *node != me && state.is_up(*node) && core.global.is_writable_by(&state, *node));
+    let writers = histories::writers(core, &state);
+    let has_other_uploader = writers.iter().any(|node| *node != me);
     let scan = move || {
         if has_other_uploader {
-            return backlog(&state, &rule).steps.iter().map(|step| (step.segment, step.version)).collect();
+            let objects = backlog(&state, &rule).steps.into_iter().map(|step| (step.segment, step.version));
+            let histories = state.segments.values().filter(|segment| {
+                histories::awaits_upload(&state, segment, &rule)
+                    && history::uploader(segment, |node| writers.contains(&node)) == Some(me)
+            });
+            return objects.chain(histories.map(|segment| (segment.id, segment.head))).collect();
         }
         let all = state
             .segments

@@ -10,6 +10,7 @@ use cairn_client_requests::connection::Client;
 use cairn_store::segment::Kind;
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::bucket::Bucket;
+use cairn_tests::cluster::gone;
 use cairn_tests::store::{Tiered, until_healthy, until_reached, until_unhealthy, url_of};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, files};
@@ -18,8 +19,12 @@ use rustix::process::Signal;
 use super::{PROGRAM, load, resume, save, start, stop, upload, write};
 
 fn cluster_on(bucket: &Bucket, layout: &str) -> Cluster {
+    cluster_with_interval(bucket, layout, "100ms")
+}
+
+fn cluster_with_interval(bucket: &Bucket, layout: &str, every: &str) -> Cluster {
     let key = bucket.key_file();
-    let settings = [("global.layout", layout), ("global.key", key.to_str().unwrap()), ("global.every", "100ms")];
+    let settings = [("global.layout", layout), ("global.key", key.to_str().unwrap()), ("global.every", every)];
     Tiered { storage: 0, settings: &settings, ..Tiered::at(&url_of(&bucket.folder("store"))) }.start()
 }
 
@@ -138,4 +143,28 @@ fn purge_deletes_only_a_history_that_the_cluster_has_taken() {
     assert!(!files::names(&bucket.folder("store/names/app")).iter().any(|name| name.starts_with('0')));
     cluster.cairn("n1", ["show", "app"]).expect(3);
     purge("app").expect(0);
+}
+
+/// Returns a cluster whose n1 has saved a second version, and would upload it in an hour.
+fn cluster_with_a_pending_upload(bucket: &Bucket) -> Cluster {
+    let cluster = cluster_with_interval(bucket, "history", "1h");
+    until_reached(&cluster, "n1", 3);
+    let state = bucket.folder("a").join("state");
+    for text in ["one", "two"] {
+        write(bucket, "a", text);
+        cluster.cairn("n1", ["save", "app", state.to_str().unwrap()]).expect(0);
+        bucket.until_uploaded("app", 1);
+    }
+    assert_eq!(load(bucket, ""), "one");
+    cluster
+}
+
+#[test]
+fn stopping_member_uploads_its_histories_although_others_could() {
+    let bucket = Bucket::in_directory();
+    let cluster = cluster_with_a_pending_upload(&bucket);
+    let pid = cluster.node("n1").pid;
+    cluster.signal("n1", Signal::TERM);
+    until("the node has stopped", || gone(pid).then_some(()));
+    assert_eq!(load(&bucket, ""), "two");
 }
