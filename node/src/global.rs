@@ -152,8 +152,8 @@ struct UploadTable {
     skipped_versions: u64,
     /// Number of other clusters that had data in global storage when this node first reached it.
     other_clusters: Option<u64>,
-    /// Whether the node is about to stop.
-    is_finishing: bool,
+    /// Number of waits for the pending uploads.
+    finishers: usize,
 }
 
 /// One attempt to upload a copy.

@@ -6,7 +6,7 @@
 //! - `control`: creates and deletes volumes, and moves pods off failed hosts; `health`: checks this host;
 //! - `disposal`: decides what remains of a deleted claim; `room`: judges whether a volume fits; [`quantity`]: its size;
 //! - `pending_copies`: keeps a deleted claim's volume for its clones and snapshots; `sharing`: keeps two volumes off the same files;
-//! - `rollout`: makes an upgrade wait for disruption budgets;
+//! - `rollout`: makes an upgrade wait for disruption budgets; `uploads`: makes a stop wait for the bucket;
 //! - `api`, `objects`: the client of the API server; `events`: reports to users; `handle`: both together;
 //! - `names`: the names that Cairn and Kubernetes use for each other's objects; `message`: an error as text.
 //!
@@ -68,6 +68,7 @@ pub mod quantity;
 mod rollout;
 mod room;
 mod sharing;
+mod uploads;
 mod volumes;
 
 use std::time::Duration;
@@ -124,6 +125,7 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
         never = kube.volumes().follow(kube.api()) => match never {},
         never = kube.events().deliver() => match never {},
     };
+    uploads::finish(&kube, &cairn, &args.pod.node).await;
     kube.events().flush().await;
     served
 }

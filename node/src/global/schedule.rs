@@ -16,6 +16,15 @@ use crate::cluster::planning::is_refilling;
 /// Maximum number of steps in an archive plan.
 const STEPS_MAX: usize = 1024;
 
+/// A wait for the pending uploads.
+pub(crate) struct Finishing<'a>(&'a GlobalStorage);
+
+impl Drop for Finishing<'_> {
+    fn drop(&mut self) {
+        self.0.lock().finishers -= 1;
+    }
+}
+
 impl GlobalStorage {
     /// Returns the parameters of an archive plan. With `mine`, the plan covers this node's own uploads.
     pub fn archive_rule(&self, state: &State, mine: bool) -> Rule {
@@ -38,16 +47,17 @@ impl GlobalStorage {
         }
     }
 
-    /// Ends all rests and the current back-offs, because the node is about to stop.
-    pub(crate) fn begin_finishing(&self) {
+    /// Ends the current back-offs, and all rests until the result is dropped, because the node is about to stop.
+    pub(crate) fn begin_finishing(&self) -> Finishing<'_> {
         let mut inner = self.lock();
-        inner.is_finishing = true;
+        inner.finishers += 1;
         inner.retries = Retries::default();
         self.ended.notify_one();
+        Finishing(self)
     }
 
     pub(crate) fn is_finishing(&self) -> bool {
-        self.lock().is_finishing
+        self.lock().finishers > 0
     }
 
     /// Returns whether a segment's next background upload waits: for one on this node, for a rest, or after failures.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_client_protocol::api::{Error, GlobalOverview, GlobalStatus, TierNode};
+use cairn_client_protocol::api::history::Missing;
+use cairn_client_protocol::api::{Error, GlobalOverview, GlobalStatus, TierNode, WAIT_MAX};
 use cairn_store::archive::history::CursorState;
 use cairn_store::id::NodeId;
 use cairn_store::level::Level;
@@ -11,6 +12,7 @@ use cairn_store::segment::CopyState;
 use futures::StreamExt;
 
 use super::Service;
+use crate::background::global::finish::finish_on_request;
 use crate::cluster::planning::{backlog, unarchived_for};
 use crate::core::Core;
 use crate::core::survey::Survey;
@@ -24,6 +26,10 @@ const CONCURRENT_REQUESTS: usize = 32;
 const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 
 impl Service {
+    pub(super) async fn finish_uploads(&self, wait: Duration) -> Result<Missing, Error> {
+        Ok(finish_on_request(&self.core, wait.min(WAIT_MAX)).await)
+    }
+
     pub(super) async fn global_status(&self, wait: Duration) -> Result<GlobalOverview, Error> {
         let core = &self.core;
         let state = core.cluster.read(self.deadline(wait)).await?.state;

@@ -71,6 +71,7 @@ macro_rules! with_calls {
             history::ReleaseHistory => "release_history" -> Progress<()>, changes;
             history::RegisterNew => "register_new" -> (), changes;
             history::PurgeHistory => "purge_history" -> Progress<()>, changes;
+            history::FinishUploads => "finish_uploads" -> api::history::Missing, reads;
 
             // Rules and orders
             steer::ShowSteering => "show_steering" -> api::steer::Steered, reads;

@@ -1,4 +1,4 @@
-//! The requests about a name's history in global storage. They need release 0.4.0.
+//! The requests about histories in global storage. They need release 0.4.0, unless they name a later one.
 
 use std::time::Duration;
 
@@ -163,6 +163,22 @@ pub struct PurgeHistory {
     pub name: Name,
     /// Time for which the node retries.
     pub wait: Duration,
+}
+
+/// Makes the contacted node upload its pending versions now, in any layout, as it does at its stop. Since release 0.5.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishUploads {
+    /// Longest time to wait for the uploads.
+    pub wait: Duration,
+}
+
+/// The versions that a node has yet to upload, of the names that lack a save from before the request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Missing {
+    /// Their number.
+    pub count: u64,
+    /// At most 100 of them.
+    pub first: Vec<(Name, Version)>,
 }
 
 /// The histories in a store, as `cairnd` lists them for `cairn`.

@@ -32,8 +32,8 @@ spec:
       # cairnd, which alone listens on the network, gets no token.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The driver takes up to 60 s to save all volumes, and to stop those that have a mount.
-      terminationGracePeriodSeconds: 90
+      # The driver takes up to 60 s to save all volumes and to stop those that have a mount, and 20 s for their uploads.
+      terminationGracePeriodSeconds: 120
       priorityClassName: {{ .Values.priorityClassName | quote }}
       {{- range $key := list "imagePullSecrets" "nodeSelector" "affinity" }}
       {{- with get $.Values $key }}

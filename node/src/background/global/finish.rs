@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cairn_client_protocol::api::history::Missing;
 use cairn_store::id::SegmentId;
 use cairn_store::meta::State;
 use cairn_store::plan::archive::lag::newest_archived;
@@ -21,17 +22,16 @@ const ROUNDS: usize = 2;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for which a follower waits for the newest commits.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum number of missing versions that are logged by name.
+/// Maximum number of missing versions that are named.
 const NAMED_MAX: usize = 100;
 
-/// Waits for this node's uploads, for at most `global.stop_timeout`. The node serves requests meanwhile.
-pub fn finish_uploads(core: &Core) -> BoxFuture<'_, ()> {
+/// Waits for this node's uploads, for at most `timeout`. The node serves requests meanwhile.
+pub fn finish_uploads(core: &Core, timeout: Duration) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         if core.global.objects().is_none() {
             return;
         }
-        core.global.begin_finishing();
-        let timeout = core.limits.archive_at_stop;
+        let _finishing = core.global.begin_finishing();
         let rounds = async {
             for _ in 0..ROUNDS {
                 // Without a quorum, the node's own state is the best that it has.
@@ -51,20 +51,42 @@ pub fn finish_uploads(core: &Core) -> BoxFuture<'_, ()> {
     })
 }
 
+/// Works like [`finish_uploads`] for a node that keeps running. Returns the names whose upload it has not reached.
+pub(crate) async fn finish_on_request(core: &Core, timeout: Duration) -> Missing {
+    if core.global.objects().is_none() {
+        return Missing::default();
+    }
+    let _ = core.cluster.read(core.env.clock.now() + READ_TIMEOUT).await;
+    let targets: BTreeMap<_, _> = pending(core, core.now().state).await.into_iter().collect();
+    finish_uploads(core, timeout).await;
+    let state = core.now().state;
+    let rule = core.global.archive_rule(&state, false);
+    let mut all = pending(core, state.clone()).await;
+    // A busy application always has a version that was saved just now.
+    all.retain(|(id, _)| {
+        targets.get(id).is_some_and(|target| newest_archived(*id, state.archive(*id), &rule) < *target)
+    });
+    name(&state, &all)
+}
+
+fn name(state: &State, all: &BTreeSet<(SegmentId, Version)>) -> Missing {
+    let named = all.iter().filter_map(|(id, version)| Some((state.segments.get(id)?.name.clone(), *version)));
+    Missing { count: all.len() as u64, first: named.take(NAMED_MAX).collect() }
+}
+
 /// Logs the versions that this node leaves without an upload.
 pub async fn report_missing(core: &Core) {
     if core.global.objects().is_none() {
         return;
     }
     let state = core.now().state;
-    let missing = pending(core, state.clone()).await;
-    let named = missing.iter().filter_map(|(id, version)| Some((&state.segments.get(id)?.name, version)));
-    for (name, version) in named.take(NAMED_MAX) {
+    let Missing { count, first } = name(&state, &pending(core, state.clone()).await);
+    for (name, version) in first {
         tracing::warn!(%name, %version, "a version is not in global storage");
     }
-    if !missing.is_empty() {
+    if count > 0 {
         tracing::warn!(
-            versions = missing.len(),
+            versions = count,
             error = core.global.last_failure(),
             "stopping with unfinished uploads; keep this node's disk until they are done, and see global.stop_timeout"
         );

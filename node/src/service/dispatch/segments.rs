@@ -4,7 +4,7 @@ use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowF
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client_protocol::api::history::{
-    PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, ShowHistory, TakeHistory,
+    FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, ShowHistory, TakeHistory,
 };
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
@@ -269,5 +269,11 @@ impl Handle for PurgeHistory {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
         let asked = service.change_of("purge history", &[Right::Operate], &self.name, &mut self.request).polled();
         service.guard(asked, service.purge_history(self)).await
+    }
+}
+
+impl Handle for FinishUploads {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        service.guard(Asked::operate("finish uploads", ""), service.finish_uploads(self.wait)).await
     }
 }

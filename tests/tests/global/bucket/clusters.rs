@@ -4,10 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Code;
-use cairn_client_protocol::api::history::RegisterNew;
+use cairn_client_protocol::api::history::{FinishUploads, Missing, RegisterNew};
 use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
-use cairn_store::segment::Kind;
+use cairn_store::segment::{Kind, Version};
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::bucket::Bucket;
 use cairn_tests::cluster::gone;
@@ -166,5 +166,16 @@ fn stopping_member_uploads_its_histories_although_others_could() {
     let pid = cluster.node("n1").pid;
     cluster.signal("n1", Signal::TERM);
     until("the node has stopped", || gone(pid).then_some(()));
+    assert_eq!(load(&bucket, ""), "two");
+}
+
+#[tokio::test]
+async fn node_finishes_its_uploads_on_request_or_names_the_missing_version() {
+    let bucket = Bucket::in_directory();
+    let cluster = cluster_with_a_pending_upload(&bucket);
+    let client = Client::new(vec![cluster.node("n1").endpoint], Duration::from_secs(120));
+    let missing = client.send(&FinishUploads { wait: Duration::ZERO }).await.unwrap();
+    assert_eq!(missing, Missing { count: 1, first: vec![("app".parse().unwrap(), Version(2))] });
+    assert_eq!(client.send(&FinishUploads { wait: client.wait() }).await.unwrap(), Missing::default());
     assert_eq!(load(&bucket, ""), "two");
 }

@@ -150,7 +150,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
             tracing::info!("shutting down on a signal");
             let _ = sd_notify::notify(&[NotifyState::Stopping]);
             tokio::select! {
-                () = finish_uploads(&node.core) => {}
+                () = finish_uploads(&node.core, node.core.limits.archive_at_stop) => {}
                 _ = signals.next() => {}
                 _ = stop.wait() => {}
             }
