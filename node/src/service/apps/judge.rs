@@ -29,7 +29,7 @@ use cairn_store::segment::{Epoch, Segment};
 use cairn_store::steering::Rules;
 use cairn_store::time::WallTime;
 
-use crate::core::applications::{Assessment, Gaps, MemberReport};
+use crate::core::applications::{Assessment, Gaps, MemberReport, Proofs};
 
 /// Time for which the last report of a member that does not reply is still used.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
@@ -148,7 +148,10 @@ impl Judge<'_> {
 
     /// Describes an application that is not among [`Assessment::active`].
     pub(super) fn without_agents(&self, name: &Name) -> App {
-        self.case(name, &[]).describe()
+        let case = self.case(name, &[]);
+        let app = case.describe();
+        let exposure = case.segment.map(|segment| exposure::of(&case, segment, &app, &Proofs::default()));
+        App { exposure: exposure.unwrap_or_default(), ..app }
     }
 
     /// Returns a member's report, unless it is stale.

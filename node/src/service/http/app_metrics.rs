@@ -61,7 +61,9 @@ pub(super) fn register_each(registry: &mut Registry, assessment: &Assessment, sc
         Some(app.exposure.unreplicated?.saturating_add(age).as_secs_f64())
     });
     gauge("cairn_app_unarchived_seconds", "Highest possible age of a change that global storage lacks", &|app| {
-        Some(app.exposure.unarchived?.saturating_add(age).as_secs_f64())
+        // An alert on this age must end with an application that is never uploaded.
+        let unarchived = app.exposure.unarchived.filter(|_| app.state != AppState::Stopped);
+        Some(unarchived?.saturating_add(age).as_secs_f64())
     });
     gauge("cairn_app_pause_seconds", "Length of the last pause", &|app| Some(app.pause?.as_secs_f64()));
     gauge("cairn_app_standbys", "Standbys that may take over", &|app| {

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairn_client_protocol::api::agent::is_synced_in;
-use cairn_client_protocol::api::apps::{App, Exposure};
+use cairn_client_protocol::api::apps::{App, AppState, Exposure};
 use cairn_store::archive::Object;
+use cairn_store::meta::State;
 use cairn_store::plan::archive::lag::age_of_name;
 use cairn_store::segment::{Segment, Version, VersionRecord};
 
-use super::{Case, between};
+use super::{Case, Judge, between};
 use crate::core::applications::Proofs;
 
 /// Time from the commit of an agent's own version until its status has the proof.
@@ -33,8 +34,11 @@ pub(super) fn proofs(case: &Case<'_>, segment: &Segment, before: Option<&Proofs>
     Proofs { at: now, ages: best.chain(current).collect() }
 }
 
-/// Returns the bounds. They are unknown unless the owner's agent has a proof now.
+/// Returns the bounds. Unless the application was stopped, they need a current proof of the owner's agent.
 pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs) -> Exposure {
+    if app.state == AppState::Stopped {
+        return after_stop(case, segment);
+    }
     let judge = case.judge;
     let state = judge.state;
     let proof = current(case).filter(|(version, _)| !is_overtaken(case, segment, *version));
@@ -49,17 +53,30 @@ pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs)
         None => Some(whole_life.max(unsaved)),
     };
     let is_other_machine = |node| state.is_up(node) && !judge.share_machine(node, owner);
-    let is_in_storage =
-        |object: &Object| object.is_whole() && state.tiers.values().any(|reach| reach.known() == Some(object.tier));
-    let unarchived = bound(&|version, _| {
-        version <= state.newest_in_history(segment.id)
-            || state.object_of(segment.id, version).is_some_and(is_in_storage)
-    });
+    let unarchived = bound(&|version, _| is_archived(state, segment, version));
     Exposure {
         unsaved: Some(unsaved),
         unreplicated: bound(&|_, record| record.is_elsewhere(Some(owner), is_other_machine)),
         unarchived: unarchived.filter(|_| !state.tiers.is_empty()),
     }
+}
+
+/// Returns the bounds of an application that was stopped. Its newest version has all changes, but may await its upload.
+fn after_stop(case: &Case<'_>, segment: &Segment) -> Exposure {
+    let Judge { state, wall, .. } = *case.judge;
+    let unarchived = match segment.versions.iter().rfind(|(version, _)| is_archived(state, segment, **version)) {
+        Some((version, _)) if *version == segment.head => Duration::ZERO,
+        Some((_, record)) => between(record.created.0, wall.0),
+        None => age_of_name(segment, state.time, wall),
+    };
+    let is_known = !state.tiers.is_empty() && segment.head != Version::NONE;
+    Exposure { unarchived: is_known.then_some(unarchived), ..Exposure::default() }
+}
+
+fn is_archived(state: &State, segment: &Segment, version: Version) -> bool {
+    let is_in_storage =
+        |object: &Object| object.is_whole() && state.tiers.values().any(|reach| reach.known() == Some(object.tier));
+    version <= state.newest_in_history(segment.id) || state.object_of(segment.id, version).is_some_and(is_in_storage)
 }
 
 /// Returns the version and the age of the agent's proof.

@@ -85,6 +85,23 @@ fn each_age_counts_from_the_proof_of_the_newest_version_in_that_place() {
 }
 
 #[test]
+fn stopped_application_shows_whether_its_last_save_is_archived() {
+    let mut scene = Scene::new();
+    scene.save(1, &[1, 2]);
+    scene.save(2, &[1, 2]);
+    scene.agents.clear();
+    scene.state.leases.clear();
+    scene.record().is_stopped = true;
+    scene.record().agents.remove(&NodeId(2));
+    let millis = |scene: &Scene| Some(scene.after(0).active.into_values().next()?.exposure.unarchived?.as_millis());
+    assert_eq!(millis(&scene), None);
+    scene.archive(1);
+    assert_eq!(millis(&scene), Some(300));
+    scene.archive(2);
+    assert_eq!(millis(&scene), Some(0));
+}
+
+#[test]
 fn copy_on_a_down_node_or_on_the_same_machine_is_no_replica() {
     let causes: [fn(&mut Scene); 2] =
         [|scene| scene.state.members.extend([member(2, false)]), |scene| scene.colocate("host")];
