@@ -8,8 +8,9 @@
 //! - `setup`: the store, the keys and the node's role; `errors`: the messages for users;
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
 //! - `restarts`, `outage`: the facts about its earlier runs that a node needs for a take;
-//! - `download`: turns a version of a history into a local copy.
+//! - `download`: turns a version of a history into a local copy; `aliases`: the second names of histories.
 
+mod aliases;
 mod download;
 mod errors;
 mod outage;

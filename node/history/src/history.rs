@@ -35,6 +35,7 @@ const STAMP_MS: u64 = 1000;
 pub struct History {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) secrets: Secrets,
+    pub(crate) name: Name,
     folder: String,
     pub(crate) downloaded: Arc<AtomicU64>,
 }
@@ -51,12 +52,12 @@ pub struct Found {
 impl History {
     /// Creates the handle, without a request.
     pub fn new(host: Arc<dyn Host>, secrets: Secrets, name: &Name) -> Self {
-        // No name has this character, so no name's directory is inside another's.
         Self {
             host,
             secrets,
             downloaded: Arc::default(),
-            folder: format!("{FOLDER}/{}", name.as_str().replace('/', "=")),
+            name: name.clone(),
+            folder: format!("{FOLDER}/{}", escape(name)),
         }
     }
 
@@ -223,4 +224,9 @@ impl History {
     pub(crate) fn lost_head(&self) -> Error {
         self.unreadable(HEAD, Flaw::Missing)
     }
+}
+
+/// Returns a name as one part of a key. No name has a `=`, so no name's directory is inside another's.
+pub(crate) fn escape(name: &Name) -> String {
+    name.as_str().replace('/', "=")
 }

@@ -24,9 +24,10 @@
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
 //! - `history`: one name's head and listing; `upload`, `download`: one object;
 //! - `succession`: which cluster may continue a history; `restart`: the evidence of a single machine;
-//! - `safety`: the pins that expire;
+//! - `safety`: the pins that expire; `alias`: a second name;
 //! - `writer`, `restore`, `verify`, `repair`: the operations.
 
+mod alias;
 mod changes;
 mod download;
 mod error;
@@ -45,6 +46,7 @@ mod upload;
 mod verify;
 mod writer;
 
+pub use alias::{ALIAS_FOLDER, AliasChange};
 pub use changes::{Parent, Snapshot};
 pub use error::Error;
 pub use format::note::SafetyNote;

@@ -2,8 +2,9 @@
 //!
 //! - `memory`: that store; `machine`: a writer with its local state;
 //! - `layout`: one writer; `damage`: lost objects and secrets; `old_heads`: heads that are put back;
-//! - `rivals`: two writers and a faulty store; `safety`: the limit on safety pins.
+//! - `rivals`: two writers and a faulty store; `safety`: the limit on safety pins; `aliases`: second names.
 
+mod aliases;
 mod damage;
 mod layout;
 mod machine;

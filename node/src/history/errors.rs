@@ -1,8 +1,8 @@
 //! Translates the errors of a history into those of the public API.
 
 use cairn_client_protocol::api::{Code, Error};
-use cairn_node_history::Error as Failed;
 use cairn_node_history::format::flaw::Flaw;
+use cairn_node_history::{ALIAS_FOLDER, Error as Failed};
 use cairn_store::name::Name;
 
 /// Returns the error for a failed operation on the history of `name`.
@@ -15,6 +15,12 @@ pub fn explain(name: &Name, error: Failed) -> Error {
         Failed::Local(_) | Failed::Superseded(_) | Failed::Taken | Failed::NotNext(..) => {
             return Error::unavailable(message);
         }
+        Failed::Unreadable { key, flaw } if key.starts_with(ALIAS_FOLDER) => (
+            if matches!(flaw, Flaw::Locked(_) | Flaw::Unencrypted) { Code::Denied } else { Code::Corrupt },
+            format!(
+                "check global.key; if {key} cannot be read any more, and no volume of that name has moved, delete it"
+            ),
+        ),
         Failed::Unreadable { flaw: Flaw::Locked(_), .. } => {
             (Code::Denied, "set CAIRN_GLOBAL_KEY to the key file that has written it".into())
         }

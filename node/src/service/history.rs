@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::{
-    HistoryStatus, PurgeHistory, ReadHistory, ReleaseHistory, TakeHistory, Taking,
+    HistoryStatus, PurgeHistory, ReadHistory, ReleaseHistory, Resolved, SetAlias, TakeHistory, Taking,
 };
 use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
 use cairn_client_protocol::backoff::Backoff;
@@ -129,6 +129,15 @@ impl Service {
             failure: uploader.as_ref().and_then(|it| it.failure()).or_else(|| core.global.last_failure()),
             upkeep_failure: uploader.and_then(|it| it.upkeep_failure()),
         })
+    }
+
+    pub(super) async fn set_alias(&self, SetAlias { name, alias, labels }: SetAlias) -> Result<(), Error> {
+        self.histories(|role| role == HistoryRole::Member)?.set_alias(&name, &alias, labels).boxed().await
+    }
+
+    pub(super) async fn resolve_alias(&self, alias: &Name) -> Result<Option<Resolved>, Error> {
+        let resolved = self.histories(|_| true)?.resolve_alias(alias).boxed().await?;
+        Ok(resolved.map(|(name, labels)| Resolved { name, labels }))
     }
 
     /// Replaces the head before a lease is granted or renewed, if that lease has to fence other machines (R5).

@@ -71,6 +71,8 @@ macro_rules! with_calls {
             history::ReleaseHistory => "release_history" -> Progress<()>, changes;
             history::RegisterNew => "register_new" -> (), changes;
             history::PurgeHistory => "purge_history" -> Progress<()>, changes;
+            history::SetAlias => "set_alias" -> (), changes;
+            history::ResolveAlias => "resolve_alias" -> Option<api::history::Resolved>, reads;
             history::FinishUploads => "finish_uploads" -> api::history::Missing, reads;
 
             // Rules and orders

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cairn_store::id::{ClusterId, RequestId, SegmentId};
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Kind, Version};
+use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 use serde::{Deserialize, Serialize};
 
@@ -163,6 +164,35 @@ pub struct PurgeHistory {
     pub name: Name,
     /// Time for which the node retries.
     pub wait: Duration,
+}
+
+/// Makes `alias` the only name that [resolves](ResolveAlias) to a history. Since release 0.5.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetAlias {
+    /// The history, which no other cluster may hold. It need not have a version.
+    pub name: Name,
+    /// Its alias, which may be its own name.
+    pub alias: Name,
+    /// The labels that are stored with the alias.
+    pub labels: Labels,
+}
+
+/// Requests the history that has an alias. Since release 0.5.0.
+///
+/// The reply is the alias itself if it was never set, and `None` if its history has got another alias.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResolveAlias {
+    /// The alias.
+    pub alias: Name,
+}
+
+/// The history that has an alias.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resolved {
+    /// Its name.
+    pub name: Name,
+    /// The labels of the alias.
+    pub labels: Labels,
 }
 
 /// Makes the contacted node upload its pending versions now, in any layout, as it does at its stop. Since release 0.5.0.

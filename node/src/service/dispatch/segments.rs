@@ -4,7 +4,8 @@ use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowF
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client_protocol::api::history::{
-    FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, ShowHistory, TakeHistory,
+    FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, ResolveAlias, SetAlias, ShowHistory,
+    TakeHistory,
 };
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
@@ -269,6 +270,19 @@ impl Handle for PurgeHistory {
     async fn handle(mut self, service: &Service) -> Reply<Self> {
         let asked = service.change_of("purge history", &[Right::Operate], &self.name, &mut self.request).polled();
         service.guard(asked, service.purge_history(self)).await
+    }
+}
+
+impl Handle for SetAlias {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        let asked = Asked::operate("set alias", &self.name).changing(None);
+        service.guard(asked, service.set_alias(self)).await
+    }
+}
+
+impl Handle for ResolveAlias {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        service.guard(Asked::operate("resolve alias", &self.alias), service.resolve_alias(&self.alias)).await
     }
 }
 

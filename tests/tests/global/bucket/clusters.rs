@@ -4,9 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Code;
-use cairn_client_protocol::api::history::{FinishUploads, Missing, RegisterNew};
+use cairn_client_protocol::api::history::{FinishUploads, Missing, RegisterNew, ResolveAlias, Resolved, SetAlias};
 use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
+use cairn_store::name::Name;
 use cairn_store::segment::{Kind, Version};
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::bucket::Bucket;
@@ -178,4 +179,23 @@ async fn node_finishes_its_uploads_on_request_or_names_the_missing_version() {
     assert_eq!(missing, Missing { count: 1, first: vec![("app".parse().unwrap(), Version(2))] });
     assert_eq!(client.send(&FinishUploads { wait: client.wait() }).await.unwrap(), Missing::default());
     assert_eq!(load(&bucket, ""), "two");
+}
+
+#[tokio::test]
+async fn only_the_cluster_that_holds_a_history_changes_its_alias() {
+    let bucket = Bucket::in_directory();
+    let [name, alias]: [Name; 2] = ["app", "other"].map(|name| name.parse().unwrap());
+    let request = SetAlias { name: name.clone(), alias: alias.clone(), labels: [("size".into(), "1".into())].into() };
+    let client_of = |cluster: &Cluster| Client::new(vec![cluster.node("n1").endpoint], Duration::from_secs(120));
+    let first = cluster_with_a_pending_upload(&bucket);
+    client_of(&first).send(&request).await.unwrap();
+    drop(first);
+
+    let second = cluster_on(&bucket, "history");
+    until_reached(&second, "n1", 3);
+    let client = client_of(&second);
+    let refused = client.send(&SetAlias { alias: name.clone(), ..request.clone() }).await;
+    assert_eq!(refused.unwrap_err().code, Code::Conflict);
+    assert_eq!(client.send(&ResolveAlias { alias: name.clone() }).await.unwrap(), None);
+    assert_eq!(client.send(&ResolveAlias { alias }).await.unwrap(), Some(Resolved { name, labels: request.labels }));
 }
