@@ -7,9 +7,11 @@
 //! - `provision`: creates a volume for each claim; `expansion`: grows it; `reclaim`: deletes it;
 //! - `snapshots`: takes and deletes snapshots; `copy`: the one operation behind snapshots, restores and clones;
 //! - `failover`: moves pods off failed hosts; `hosts`: labels, ends taints, and replaces lost members;
-//! - `reservations`: keeps all pods of a volume on one host; `backups`: warns of missing backups;
+//! - `reservations`: keeps all pods of a volume on one host;
+//! - `aliases`: records each volume's claim in the bucket; `backups`: warns of missing backups;
 //! - `context`: the clients and caches that they share; `attempts`: their back-off.
 
+mod aliases;
 mod attempts;
 mod backups;
 mod context;
@@ -48,6 +50,7 @@ pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bo
             never = reclaim::run(&context) => return never,
             never = reservations::run(&context) => return never,
             never = snapshots::run(&context) => return never,
+            never = aliases::run(&context) => return never,
             never = backups::run(&context) => return never,
             never = hosts::run(&context) => return never,
             never = failover::run(&context, evict) => return never,

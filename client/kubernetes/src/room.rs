@@ -4,6 +4,7 @@ use cairn_client_files::tree::{self, Usage};
 use indicatif::HumanBytes;
 
 use crate::events::Event;
+use crate::quantity::Storage;
 
 pub(crate) const ENTRIES_MAX: u64 = tree::ENTRIES_MAX as u64;
 const ENTRIES_WARNING: u64 = ENTRIES_MAX / 10 * 9;
@@ -50,6 +51,15 @@ impl Room {
     }
 }
 
+/// Returns the capacity of a restored volume, if its claim's `request` is too small. The claim may have grown, and come
+/// back from its template. A history of release 0.4.0 has no `recorded` capacity, so its data gets room for a quarter more.
+pub(crate) fn restored_capacity(request: &Storage, recorded: Option<Storage>, data_bytes: u64) -> Option<Storage> {
+    let for_data =
+        || Storage { storage: format!("{}Mi", data_bytes.saturating_add(data_bytes / 4).div_ceil(1 << 20)) };
+    let needed = recorded.or_else(|| (request.bytes() < Some(data_bytes)).then(for_data));
+    needed.filter(|needed| needed.bytes() > request.bytes())
+}
+
 /// Returns a warning if a full volume of this `size` would not fit the `largest` host.
 pub(crate) fn judge_claim(size: u64, largest: u64) -> Option<Event> {
     let limit = largest / HOST_FACTOR;
@@ -64,6 +74,21 @@ pub(crate) fn judge_claim(size: u64, largest: u64) -> Option<Event> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restored_volume_has_its_former_capacity_or_room_for_its_data() {
+        let size = |text: &str| Storage { storage: text.into() };
+        for (recorded, data_mibs, expected) in [
+            (Some("2Gi"), 1, Some("2Gi")),
+            (Some("1Gi"), 2000, None),
+            (Some("1Mi"), 1, None),
+            (None, 1024, None),
+            (None, 2000, Some("2500Mi")),
+        ] {
+            let capacity = restored_capacity(&size("1Gi"), recorded.map(size), data_mibs << 20);
+            assert_eq!(capacity.map(|it| it.storage).as_deref(), expected, "{recorded:?} {data_mibs}");
+        }
+    }
 
     #[test]
     fn each_limit_has_its_warning() {

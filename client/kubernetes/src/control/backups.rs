@@ -33,17 +33,22 @@ pub(super) async fn run(context: &Context<'_>) -> Infallible {
 
 async fn trouble(context: &Context<'_>, volume: &Volume, claim: &ObjectRef) -> Option<String> {
     let name = volume.name()?;
-    if volume.parameters()?.restore.is_none() {
-        let classes = context.classes.objects().await;
-        classes
-            .values()
-            .find(|class| class.metadata.name == volume.spec.storage_class_name)?
-            .parameters
-            .get(RESTORE)?;
-        let claim = context.api.get::<Claim>(&claim.namespace, &claim.name).await.ok()??;
-        let message = "the volume is older than its class's parameter restore, so a new claim would start empty; create the \
-                       claim again from a snapshot or a clone";
-        return (!claim.is_ephemeral()).then(|| message.into());
+    let classes = context.classes.objects().await;
+    let class = classes.values().find(|class| class.metadata.name == volume.spec.storage_class_name);
+    match (volume.parameters()?.restore, class.map(|class| class.parameters.contains_key(RESTORE))) {
+        (None, Some(true)) => {
+            let claim = context.api.get::<Claim>(&claim.namespace, &claim.name).await.ok()??;
+            let message = "the volume lacks its class's parameter restore, so a new claim would start empty, or with \
+                           older data; create the claim again from a snapshot or a clone";
+            return (!claim.is_ephemeral()).then(|| message.into());
+        }
+        (None, _) => return None,
+        (Some(_), Some(false)) => {
+            return Some(
+                "the class lacks the volume's parameter restore, so a new claim would start empty; add it".into(),
+            );
+        }
+        (Some(_), _) => {}
     }
     let why = match context.cairn.send(&ShowHistory { name: name.clone() }).await {
         Ok(HistoryStatus { is_superseded: true, .. }) => "another cluster has taken its history".into(),

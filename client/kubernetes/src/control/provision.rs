@@ -20,10 +20,20 @@ use crate::events::Event;
 use crate::names::{self, DRIVER, ELSEWHERE_PREFIX, FINALIZER, MEMBER_LABEL, PROVISIONED_BY};
 use crate::objects::{Claim, Class, Volume};
 use crate::parameters::{self, Parameters};
+use crate::quantity::Storage;
 
 /// Annotation that older charts use in place of `storageClassName`.
 const LEGACY_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
+
+/// The segment of a new volume.
+struct Filled {
+    name: Name,
+    /// The origin of its data. `None` if it starts empty.
+    origin: Option<String>,
+    /// `None`: the claim's request.
+    capacity: Option<Storage>,
+}
 
 pub(super) async fn run(context: &Context<'_>) -> Infallible {
     for_each(&context.claims, needs_volume, async |claim| {
@@ -58,11 +68,13 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
         return Ok(());
     }
     let reference = claim.metadata.reference();
-    let (name, origin) = fill(context, claim, class, &parameters).await?;
+    let segment = fill(context, claim, class, &parameters).await?;
     // If the claim was deleted meanwhile, the reclaim of this volume deletes its data.
-    if context.api.create::<Volume>("", &volume_for(claim, class, &name, origin.is_none())).await? {
+    if context.api.create::<Volume>("", &volume_for(claim, class, &segment)).await? {
+        let Filled { name, origin, capacity } = segment;
         let content = origin.map_or("it is empty".into(), |origin| format!("its data comes from {origin}"));
-        let message = format!("created a volume whose name in Cairn is {name}; {content}");
+        let grown = capacity.map(|size| format!(", and needs a size of {}", size.storage)).unwrap_or_default();
+        let message = format!("created a volume whose name in Cairn is {name}; {content}{grown}");
         context.kube.on_claim(&reference, Event::normal("ProvisioningSucceeded", message));
         warn_if_too_large(context, claim).await;
         if !moves_data && let Err(error) = backup::waive(context, claim, &name).await {
@@ -72,29 +84,29 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
     Ok(())
 }
 
-/// Gives the claim's segment its data. Returns its name, and the origin of that data unless it starts empty.
-async fn fill(
-    context: &Context<'_>,
-    claim: &Claim,
-    class: &Class,
-    parameters: &Parameters,
-) -> Result<(Name, Option<String>), Report> {
+/// Gives the claim's segment its data.
+async fn fill(context: &Context<'_>, claim: &Claim, class: &Class, parameters: &Parameters) -> Result<Filled, Report> {
     let reference = claim.metadata.reference();
-    let (name, origin) = match parameters.restore {
-        Some(mode) => backup::restore(context, &reference, mode).await?,
+    let (name, earlier) = match parameters.restore {
+        Some(mode) => backup::restore(context, claim, mode).await?,
         None => (names::parse(&reference.segment())?, None),
     };
-    let Some(wanted) = source::wanted(claim)? else { return Ok((name, origin)) };
+    let Some(wanted) = source::wanted(claim)? else {
+        let origin = earlier.as_ref().map(|earlier| format!("version {} of an earlier claim", earlier.version));
+        return Ok(Filled { name, origin, capacity: earlier.and_then(|earlier| earlier.capacity) });
+    };
+    let filled = Filled { name, origin: Some(format!("the {} {}", wanted.kind, wanted.name)), capacity: None };
     // Only the reclaim of a volume deletes the copy.
-    context.api.check_creation::<Volume>(&volume_for(claim, class, &name, false)).await?;
+    context.api.check_creation::<Volume>(&volume_for(claim, class, &filled)).await?;
+    let name = &filled.name;
     // Without `restore`, the name is this claim's alone. A second copy would hide what its pods have written since the first.
-    let is_filled = parameters.restore.is_none() && !backup::is_new(claim) && copy::has_data(context, &name).await?;
-    if !is_filled {
-        let target =
-            Target { name: &name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
-        copy::once(context, source::find(context.api, claim, wanted, origin), target).await?;
+    if parameters.restore.is_none() && !backup::is_new(claim) && copy::has_data(context, name).await? {
+        return Ok(filled);
     }
-    Ok((name, Some(format!("the {} {}", wanted.kind, wanted.name))))
+    let replaced = earlier.map(|earlier| earlier.version);
+    let target = Target { name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
+    copy::once(context, source::find(context.api, claim, wanted, replaced), target).await?;
+    Ok(filled)
 }
 
 fn needs_volume(claim: &Claim) -> bool {
@@ -111,10 +123,10 @@ fn check(claim: &Claim, class: &Class) -> Result<Parameters, String> {
     })
 }
 
-fn volume_for(claim: &Claim, class: &Class, name: &Name, is_empty: bool) -> Value {
+fn volume_for(claim: &Claim, class: &Class, Filled { name, origin, capacity }: &Filled) -> Value {
     let reference = claim.metadata.reference();
     let mut attributes = class.parameters.clone();
-    attributes.insert(parameters::CREATE.into(), is_empty.to_string());
+    attributes.insert(parameters::CREATE.into(), origin.is_none().to_string());
     let on_members = json!({ "matchExpressions": [
         { "key": MEMBER_LABEL, "operator": "In", "values": ["true"] },
         { "key": format!("{ELSEWHERE_PREFIX}{}", reference.uid), "operator": "DoesNotExist" },
@@ -127,7 +139,7 @@ fn volume_for(claim: &Claim, class: &Class, name: &Name, is_empty: bool) -> Valu
         },
         "spec": {
             "accessModes": claim.spec.access_modes,
-            "capacity": claim.spec.resources.requests,
+            "capacity": capacity.as_ref().unwrap_or(&claim.spec.resources.requests),
             "claimRef": {
                 "apiVersion": "v1",
                 "kind": "PersistentVolumeClaim",
@@ -181,7 +193,7 @@ mod tests {
         let claim: Claim = serde_json::from_value(claim).unwrap();
         let class = serde_json::from_value(class).unwrap();
         let name = claim.metadata.reference().segment().parse().unwrap();
-        check(&claim, &class).map(|_| volume_for(&claim, &class, &name, true))
+        check(&claim, &class).map(|_| volume_for(&claim, &class, &Filled { name, origin: None, capacity: None }))
     }
 
     #[test]

@@ -2,37 +2,113 @@
 
 use std::time::{Duration, SystemTime};
 
-use cairn_client_protocol::api::history::{RegisterNew, TakeOptions};
+use cairn_client_protocol::api::history::{RegisterNew, ResolveAlias, Resolved, TakeOptions};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
-use cairn_store::segment::Kind;
+use cairn_store::segment::{Kind, Version};
+use cairn_store::steering::Labels;
 
 use crate::agent::spec::Restore;
 use crate::control::context::Context;
-use crate::names;
-use crate::objects::{Claim, ObjectRef};
+use crate::events::Event;
+use crate::names::{self, CAPACITY_LABEL};
+use crate::objects::{Claim, ObjectRef, Volume};
+use crate::quantity::Storage;
+use crate::{pending_copies, room};
 
 /// Time for which one attempt retries an unreachable bucket.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(15);
 /// Age up to which a claim is known to have no history. An older one may be unbound only because etcd was restored.
 const NEW_CLAIM_AGE_MAX: Duration = Duration::from_secs(120);
 
-/// Returns the claim's name, and the origin of its data. That is `None` only if the bucket has replied that it has none.
+/// The data of an earlier claim.
+pub(super) struct Earlier {
+    pub(super) version: Version,
+    /// The capacity that it needs, if that exceeds the claim's request.
+    pub(super) capacity: Option<Storage>,
+}
+
+/// Returns the name of the claim's segment, and its data. That is `None` only if the bucket has replied that it has none.
 pub(super) async fn restore(
     context: &Context<'_>,
-    claim: &ObjectRef,
+    claim: &Claim,
     mode: Restore,
-) -> Result<(Name, Option<String>), Report> {
-    let name = names::parse(&names::lasting_segment_of(&claim.namespace, &claim.name))?;
-    check_unbound(context, claim, &name).await?;
+) -> Result<(Name, Option<Earlier>), Report> {
+    let reference = claim.metadata.reference();
+    let Resolved { name, labels } = choose_name(context, &reference).await?;
     // Even if this cluster has the name, another one may have continued it.
     let options = TakeOptions { force: mode == Restore::Auto, ..TakeOptions::default() };
-    if let Err(error) = context.cairn.with_timeout(BUCKET_TIMEOUT).take_history(&name, options, None, drop).await {
-        return if error.code == Code::NotFound { Ok((name, None)) } else { Err(explain(&name, error).into()) };
+    match context.cairn.with_timeout(BUCKET_TIMEOUT).take_history(&name, options, None, drop).await {
+        Err(error) if error.code == Code::NotFound => return Ok((name, None)),
+        taken => taken.map_err(|error| explain(&name, error))?,
+    };
+    let Some(newest) = context.cairn.show(&name).await?.versions.pop() else { return Ok((name, None)) };
+    let recorded = labels.get(CAPACITY_LABEL).map(|storage| Storage { storage: storage.clone() });
+    let capacity = room::restored_capacity(&claim.spec.resources.requests, recorded, newest.size);
+    Ok((name, Some(Earlier { version: newest.version, capacity })))
+}
+
+/// Chooses the history of the last claim with this name, or a new one if that volume has moved to another claim.
+async fn choose_name(context: &Context<'_>, claim: &ObjectRef) -> Result<Resolved, Report> {
+    let alias = names::parse(&names::lasting_segment_of(&claim.namespace, &claim.name))?;
+    let resolved = context.cairn.with_timeout(BUCKET_TIMEOUT).send(&ResolveAlias { alias: alias.clone() }).await;
+    if let Some(resolved) = resolved.map_err(|error| explain(&alias, error))?
+        && may_continue(context, claim, &resolved.name).await?
+    {
+        return Ok(resolved);
     }
-    let head = context.cairn.show(&name).await?.summary.head;
-    Ok((name, head.map(|head| format!("version {head} of an earlier claim"))))
+    let message = "the volume of an earlier claim with this name has moved to another claim, and its backup with it";
+    context.kube.on_claim(claim, Event::warning("VolumeMoved", message));
+    Ok(Resolved { name: names::parse(&claim.segment())?, labels: Labels::new() })
+}
+
+/// Returns `false` if a volume of this cluster has taken the data to another claim. The bucket may not know that yet.
+async fn may_continue(context: &Context<'_>, claim: &ObjectRef, name: &Name) -> Result<bool, Report> {
+    let (same, _) = context.api.list("", &[], |volume: &Volume| volume.segment() == Some(name.as_str())).await?;
+    for volume in same {
+        let waits = |why: &str, hint: &str| {
+            Report::invalid(format!("volume {} has the data of {name}, and {why}", volume.metadata.name), hint)
+        };
+        match standing(&volume, claim) {
+            Standing::Free => {}
+            Standing::Moved => return Ok(false),
+            Standing::Moving => return Err(waits("is about to be bound again", "bind it to a claim, or delete it")),
+            Standing::Lent => {
+                return Err(waits("is bound to another claim", "wait until that is deleted, or choose another name"));
+            }
+        }
+        if let Some(copy) = pending_copies::find(context.api, &volume).await? {
+            return Err(waits(&format!("{copy} must get it first"), "see the events of that copy, or delete it"));
+        }
+    }
+    Ok(true)
+}
+
+/// The relation of a new claim to an existing volume that has the name which the claim would continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// The claim may continue the data.
+    Free,
+    /// The data belongs to a claim of another name.
+    Moved,
+    /// An operator has freed the volume for another claim.
+    Moving,
+    /// A static volume uses the data, but does not take its backup along.
+    Lent,
+}
+
+fn standing(volume: &Volume, claim: &ObjectRef) -> Standing {
+    let has_name = |other: &ObjectRef| other.namespace == claim.namespace && other.name == claim.name;
+    let follows = volume.parameters().is_some_and(|parameters| parameters.restore.is_some());
+    let is_own = volume.spec.claim_ref.as_ref().is_some_and(|other| other.uid == claim.uid);
+    match (volume.bound_claim(), volume.released_claim()) {
+        _ if is_own => Standing::Free,
+        (Some(other), _) | (_, Some(other)) if follows && !has_name(other) => Standing::Moved,
+        (Some(_), _) => Standing::Lent,
+        (None, None) if follows => Standing::Moving,
+        (None, _) => Standing::Free,
+    }
 }
 
 /// Returns whether a claim is too young to have a history.
@@ -57,16 +133,6 @@ pub(super) async fn waive(context: &Context<'_>, claim: &Claim, name: &Name) -> 
     }
 }
 
-async fn check_unbound(context: &Context<'_>, claim: &ObjectRef, name: &Name) -> Result<(), Report> {
-    let volumes = context.volumes.objects().await;
-    let mut same = volumes.values().filter(|volume| volume.segment() == Some(name.as_str()));
-    let Some(other) = same.find(|volume| volume.bound_claim().is_some_and(|other| other != claim)) else {
-        return Ok(());
-    };
-    let message = format!("volume {} has the data of {name}, and is bound to another claim", other.metadata.name);
-    Err(Report::invalid(message, "wait until that claim is deleted, or choose another name"))
-}
-
 fn explain(name: &Name, error: Error) -> Error {
     let error = Error { message: format!("the claim waits for its backup: {error}"), ..error };
     match error.code {
@@ -77,5 +143,41 @@ fn explain(name: &Name, error: Error) -> Error {
             error.hint(format!("to continue from the bucket here, run `cairn global adopt {name} --force`"))
         }
         _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::names::DRIVER;
+
+    #[test]
+    fn claim_continues_only_a_volume_that_has_not_left_its_name() {
+        let claim = ObjectRef { namespace: "shop".into(), name: "db".into(), uid: "new".into() };
+        for (is_static, phase, [namespace, name, uid], expected) in [
+            (false, "Released", ["shop", "db", "old"], Standing::Free),
+            (false, "Pending", ["shop", "db", "new"], Standing::Free),
+            (false, "Bound", ["shop", "db", "old"], Standing::Lent),
+            (false, "Bound", ["other", "db", "old"], Standing::Moved),
+            (false, "Released", ["shop", "other", "old"], Standing::Moved),
+            (false, "Released", ["shop", "db", ""], Standing::Moving),
+            (false, "Available", ["other", "db", ""], Standing::Moving),
+            (true, "Bound", ["other", "db", "old"], Standing::Lent),
+            (true, "Released", ["other", "db", "old"], Standing::Free),
+        ] {
+            let parameters = if is_static { json!({}) } else { json!({ "restore": "auto" }) };
+            let volume = json!({
+                "metadata": {},
+                "spec": {
+                    "csi": { "driver": DRIVER, "volumeAttributes": parameters },
+                    "claimRef": { "namespace": namespace, "name": name, "uid": uid },
+                },
+                "status": { "phase": phase },
+            });
+            let found = standing(&serde_json::from_value(volume).unwrap(), &claim);
+            assert_eq!(found, expected, "{is_static} {phase} {namespace}/{name} {uid}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Finds the snapshot or the claim with whose data a new claim begins. Both must be in its own namespace.
 
 use cairn_client_terminal::report::Report;
+use cairn_store::segment::Version;
 use indicatif::HumanBytes;
 
 use crate::api::Api;
@@ -29,17 +30,20 @@ pub(super) fn wanted(Claim { metadata, spec, .. }: &Claim) -> Result<Option<&Dat
     Ok(source)
 }
 
-/// Looks a source up. `replaced` describes the data that the claim would have without it.
+/// Looks a source up. `replaced` is the version that the claim would have without it.
 pub(super) async fn find(
     api: &Api,
     claim: &Claim,
     wanted: &DataSource,
-    replaced: Option<String>,
+    replaced: Option<Version>,
 ) -> Result<Source, Report> {
     // A manifest may still name the source from which its volume began long ago.
     if let Some(replaced) = replaced.filter(|_| claim.metadata.annotation(SOURCE_ANNOTATION) != Some("use")) {
         let hint = format!("annotate the claim with {SOURCE_ANNOTATION}=use, or with {SOURCE_ANNOTATION}=ignore");
-        return Err(Report::invalid(format!("the dataSource would replace {replaced}"), hint));
+        return Err(Report::invalid(
+            format!("the dataSource would replace version {replaced} of an earlier claim"),
+            hint,
+        ));
     }
     let DataSource { api_group, kind, name, .. } = wanted;
     let (source, size) = match (api_group.as_deref().unwrap_or_default(), kind.as_str()) {
@@ -74,7 +78,8 @@ async fn get<T: Resource>(api: &Api, claim: &Claim, DataSource { kind, name, .. 
 async fn of_claim(api: &Api, clone: &Claim, wanted: &DataSource) -> Result<Found, Report> {
     let (volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
     // A released volume goes before that of a later claim with the same name.
-    let Some(volume) = volumes.into_iter().min_by_key(|it| (it.bound_claim().is_some(), it.status.phase_since())) else {
+    let Some(volume) = volumes.into_iter().min_by_key(|it| (it.bound_claim().is_some(), it.status.phase_since()))
+    else {
         get::<Claim>(api, clone, wanted).await?;
         return Err(not_ready(&wanted.name));
     };

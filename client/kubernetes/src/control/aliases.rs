@@ -1,0 +1,79 @@
+//! Makes a backup follow its volume to another claim.
+//!
+//! A volume's name cannot change, but tools for restores and migrations bind it to another claim. The bucket therefore
+//! records the name of each volume's current claim as the alias of its history, together with its size.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use cairn_client_protocol::api::history::SetAlias;
+use cairn_client_terminal::report::Report;
+
+use super::attempts::Attempts;
+use super::context::Context;
+use crate::events::Event;
+use crate::message::describe;
+use crate::names::{self, CAPACITY_LABEL};
+use crate::objects::Volume;
+use crate::sharing;
+
+/// Time after which an alias is compared with the bucket again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time for which a failure is not reported, because another host may be writing the same alias.
+const QUIET_WAIT: Duration = Duration::from_secs(15);
+
+pub(super) async fn run(context: &Context<'_>) -> Infallible {
+    let mut attempts = Attempts::default();
+    let mut recorded: BTreeMap<String, (SetAlias, Instant)> = BTreeMap::new();
+    loop {
+        let all = context.volumes.objects().await;
+        // Another volume may have had the alias while this one was not bound.
+        recorded.retain(|uid, (request, at)| {
+            at.elapsed() < CHECK_INTERVAL && all.get(uid).and_then(request_for).as_ref() == Some(request)
+        });
+        for (uid, volume) in all.iter() {
+            if !recorded.contains_key(uid)
+                && let Some(request) = request_for(volume)
+                && sharing::check(&volume.metadata.name, request.name.as_str(), all.values()).is_ok()
+                && let Some(waited) = attempts.begin(&volume.metadata)
+            {
+                match record(context, volume, &request).await {
+                    Ok(true) => drop(recorded.insert(uid.clone(), (request, Instant::now()))),
+                    Err(report) if waited >= QUIET_WAIT => report_failure(context, volume, &request, &report),
+                    Ok(false) | Err(_) => {}
+                }
+            }
+        }
+        attempts.end_pass().await;
+    }
+}
+
+fn request_for(volume: &Volume) -> Option<SetAlias> {
+    volume.parameters()?.restore?;
+    let claim = volume.bound_claim()?;
+    let alias = names::lasting_segment_of(&claim.namespace, &claim.name).parse().ok()?;
+    let labels = [(CAPACITY_LABEL.into(), volume.spec.capacity.storage.clone())].into();
+    Some(SetAlias { name: volume.name()?, alias, labels })
+}
+
+/// Returns `false` if the volume has changed. A stale cache must not bring its former claim back.
+async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> Result<bool, Report> {
+    let is_current = context.api.is_current(volume).await?;
+    if is_current {
+        context.cairn.send(request).await?;
+    }
+    Ok(is_current)
+}
+
+/// Warns if the claim's name may lead to other data. `backups` reports a bucket that fails for all volumes.
+fn report_failure(context: &Context<'_>, volume: &Volume, SetAlias { name, alias, .. }: &SetAlias, report: &Report) {
+    let why = describe(report);
+    match volume.bound_claim().filter(|_| name != alias) {
+        Some(claim) => {
+            let message = format!("the bucket may not know that {name} belongs to this claim: {why}");
+            context.kube.on_claim(claim, Event::warning("NotBackedUp", message));
+        }
+        None => tracing::warn!(%name, error = why, "cannot record the claim and the size of a volume in the bucket"),
+    }
+}
