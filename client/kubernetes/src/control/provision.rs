@@ -85,7 +85,12 @@ async fn provision(context: &Context<'_>, claim: &Claim) -> Result<(), Report> {
 }
 
 /// Gives the claim's segment its data.
-async fn fill(context: &Context<'_>, claim: &Claim, class: &Class, parameters: &Parameters) -> Result<Filled, Report> {
+async fn fill(
+    context: &Context<'_>,
+    claim: &Claim,
+    class: &Class,
+    parameters: &Parameters,
+) -> Result<Filled, Report> {
     let reference = claim.metadata.reference();
     let (name, earlier) = match parameters.restore {
         Some(mode) => backup::restore(context, claim, mode).await?,
@@ -103,16 +108,21 @@ async fn fill(context: &Context<'_>, claim: &Claim, class: &Class, parameters: &
     if parameters.restore.is_none() && !backup::is_new(claim) && copy::has_data(context, name).await? {
         return Ok(filled);
     }
-    let replaced = earlier.map(|earlier| earlier.version);
+    let source = async {
+        let replaced = earlier.map(|earlier| earlier.version);
+        let source = source::find(context.api, claim, wanted, replaced).await?;
+        if let Some(version) = replaced {
+            backup::keep_replaced(context, &reference, name, version).await?;
+        }
+        Ok(source)
+    };
     let target = Target { name, uid: &reference.uid, replicas: parameters.replicas, archive: None, size: None };
-    copy::once(context, source::find(context.api, claim, wanted, replaced), target).await?;
+    copy::once(context, source, target).await?;
     Ok(filled)
 }
 
 fn needs_volume(claim: &Claim) -> bool {
-    claim.provisioner() == Some(DRIVER)
-        && claim.spec.volume_name.is_empty()
-        && !claim.metadata.is_terminating()
+    claim.provisioner() == Some(DRIVER) && claim.spec.volume_name.is_empty() && !claim.metadata.is_terminating()
 }
 
 /// Returns the class's parameters, or a message that says what to change.

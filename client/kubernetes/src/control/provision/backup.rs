@@ -1,24 +1,29 @@
 //! Lets a claim continue the data of an earlier claim of the same name, from this cluster or from the bucket.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use cairn_client_protocol::api::agent::SendReport;
 use cairn_client_protocol::api::history::{RegisterNew, ResolveAlias, Resolved, TakeOptions};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_terminal::report::Report;
+use cairn_store::application::Report as AgentReport;
 use cairn_store::name::Name;
+use cairn_store::safety::Cause;
 use cairn_store::segment::{Kind, Version};
 use cairn_store::steering::Labels;
 
 use crate::agent::spec::Restore;
 use crate::control::context::Context;
 use crate::events::Event;
-use crate::names::{self, CAPACITY_LABEL};
+use crate::names::{self, CAPACITY_LABEL, SOURCE_ANNOTATION};
 use crate::objects::{Claim, ObjectRef, Volume};
 use crate::quantity::Storage;
 use crate::{pending_copies, room};
 
 /// Time for which one attempt retries an unreachable bucket.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(15);
+/// Age of a backup's newest version up to which its cluster may still be running.
+const LIVE_AGE_MAX: Duration = Duration::from_secs(120);
 /// Age up to which a claim is known to have no history. An older one may be unbound only because etcd was restored.
 const NEW_CLAIM_AGE_MAX: Duration = Duration::from_secs(120);
 
@@ -39,11 +44,21 @@ pub(super) async fn restore(
     let Resolved { name, labels } = choose_name(context, &reference).await?;
     // Even if this cluster has the name, another one may have continued it.
     let options = TakeOptions { force: mode == Restore::Auto, ..TakeOptions::default() };
-    match context.cairn.with_timeout(BUCKET_TIMEOUT).take_history(&name, options, None, drop).await {
+    let taken = match context.cairn.with_timeout(BUCKET_TIMEOUT).take_history(&name, options, None, drop).await {
         Err(error) if error.code == Code::NotFound => return Ok((name, None)),
         taken => taken.map_err(|error| explain(&name, error))?,
     };
     let Some(newest) = context.cairn.show(&name).await?.versions.pop() else { return Ok((name, None)) };
+    let age =
+        SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(newest.created.0)).unwrap_or_default();
+    if taken.is_some_and(|taken| taken.was_foreign) && age <= LIVE_AGE_MAX {
+        let message = format!(
+            "another cluster saved {name} only {} s ago, and may still run; this cluster has taken its backup away. If \
+             that was a mistake, delete this claim, and run `cairn global adopt {name} --force` in that cluster",
+            age.as_secs()
+        );
+        context.kube.on_claim(&reference, Event::warning("BackupTakenOver", message));
+    }
     let recorded = labels.get(CAPACITY_LABEL).map(|storage| Storage { storage: storage.clone() });
     let capacity = room::restored_capacity(&claim.spec.resources.requests, recorded, newest.size);
     Ok((name, Some(Earlier { version: newest.version, capacity })))
@@ -109,6 +124,33 @@ fn standing(volume: &Volume, claim: &ObjectRef) -> Standing {
         (None, None) if follows => Standing::Moving,
         (None, _) => Standing::Free,
     }
+}
+
+/// Pins the version that a `dataSource` is about to replace, and warns. The annotation may have been left in a manifest.
+pub(super) async fn keep_replaced(
+    context: &Context<'_>,
+    claim: &ObjectRef,
+    name: &Name,
+    version: Version,
+) -> Result<(), Error> {
+    let cairn = context.cairn;
+    let node = cairn.hello().await?.node;
+    let send = async |report| {
+        let (request, wait) = (cairn.new_request(), cairn.wait_in_all());
+        cairn.send(&SendReport { request, name: name.clone(), node: node.clone(), report, wait }).await
+    };
+    // A first report makes the name an application, which must not count as one that runs nowhere.
+    send(AgentReport::Left).await?;
+    // Safety pins need a finished upgrade.
+    if !send(AgentReport::Safeguard(version, Cause::GivenFiles)).await? {
+        send(AgentReport::Pin(version)).await?;
+    }
+    let message = format!(
+        "the dataSource replaces version {version} of an earlier claim, as {SOURCE_ANNOTATION}=use demands; remove that \
+         annotation from your manifests. To undo this, run `cairn rollback {name} --version {version}` within seven days"
+    );
+    context.kube.on_claim(claim, Event::warning("DataReplaced", message));
+    Ok(())
 }
 
 /// Returns whether a claim is too young to have a history.
