@@ -2,7 +2,6 @@
 
 mod messages;
 
-use std::future::pending;
 use std::path::PathBuf;
 
 use cairn_client_terminal::report::Report;
@@ -13,7 +12,6 @@ use prost::Message;
 use super::grpc::{Code, Server, Service, Status};
 use super::handle::Kubernetes;
 use super::parameters;
-use super::rollout::AwaitedBudgets;
 use super::room::{ENTRIES_MAX, Room};
 use super::volumes::{Volumes, exchange, moved_aside, orphans, pruning};
 use crate::agent::directory::Pod;
@@ -29,8 +27,6 @@ pub(crate) struct Config {
     pub(crate) driver: String,
     /// Name of this host in Kubernetes.
     pub(crate) node: String,
-    /// Namespace of Cairn's pods.
-    pub(crate) namespace: String,
     pub(crate) kubelet_dir: PathBuf,
     pub(crate) volumes_dir: PathBuf,
     pub(crate) endpoints: Vec<String>,
@@ -42,7 +38,7 @@ pub(crate) struct Config {
 
 /// Serves the kubelet until `stop`, and then until the volumes with a mount are saved.
 pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Output = ()>) -> Result<(), Report> {
-    let Config { driver, node, namespace, kubelet_dir, volumes_dir, endpoints, fencing, may_evict } = config;
+    let Config { driver, node, kubelet_dir, volumes_dir, endpoints, fencing, may_evict } = config;
     let volumes = Volumes::resume(volumes_dir, endpoints, fencing, kube.clone())
         .map_err(Report::io("cannot resume the volumes"))?;
     let bind =
@@ -51,21 +47,8 @@ pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Ou
     let server = bind(&socket)?;
     let registrar = bind(&kubelet_dir.join("plugins_registry").join(format!("{driver}-reg.sock")))?;
     let plugin = NodePlugin { driver, node, socket, volumes };
-    let budgets = AwaitedBudgets::new(&kubelet_dir);
-    let settled = async {
-        if let Err(error) = budgets.settle(kube.api(), &namespace).await {
-            tracing::warn!(%error, "cannot delete the list of disruption budgets");
-        }
-        pending::<()>().await;
-    };
     let stopped = async {
-        tokio::select! {
-            () = stop => {}
-            () = settled => {}
-        }
-        if let Err(error) = budgets.add(kube.api(), plugin.volumes.namespaces_with_mounts()).await {
-            tracing::warn!(%error, "cannot record the disruption budgets");
-        }
+        stop.await;
         plugin.volumes.stop().await;
     };
     tokio::select! {

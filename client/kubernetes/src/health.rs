@@ -18,21 +18,21 @@ use super::handle::Kubernetes;
 use super::host_dir::{Data, HostDir};
 use super::names::DRIVER;
 use super::objects::{Claim, Volume};
-use super::rollout::AwaitedBudgets;
+use super::rollout::Hold;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between reports of a lost quorum, each of which looks up the host's pods.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Checks that the driver serves the kubelet, that the pods which it has restarted are back, and that the node is up
+/// Checks that the driver serves the kubelet, that it does not hold up an upgrade, and that the node is up
 /// to date and takes copies.
 ///
 /// The state of other nodes must not count, beyond the quorum: an upgrade replaces all unready pods at once.
 pub(super) async fn check_ready(cairn: &Client, kubelet_dir: &Path) -> Result<(), Report> {
     let socket = kubelet_dir.join("plugins").join(DRIVER).join("csi.sock");
     UnixStream::connect(socket).await.map_err(Report::io("the driver does not serve the kubelet yet"))?;
-    if let Some(budget) = AwaitedBudgets::new(kubelet_dir).list().first() {
-        let error = api::Error::unavailable(format!("the disruption budget {budget} may lack a restarted pod"));
+    if let Some(reason) = Hold::new(kubelet_dir).reason() {
+        let error = api::Error::unavailable(reason);
         return Err(error.hint("wait, or check `kubectl get pdb --all-namespaces`").into());
     }
     let own = cairn.hello().await?.id;

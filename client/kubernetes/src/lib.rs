@@ -71,6 +71,8 @@ mod sharing;
 mod uploads;
 mod volumes;
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
 use cairn_client_terminal::globals::Globals;
@@ -82,6 +84,7 @@ use self::api::Api;
 use self::args::{DriverArgs, KubernetesCommand};
 use self::handle::Kubernetes;
 use self::host_dir::HostDir;
+use self::rollout::Hold;
 
 /// Time-out of the control loops' requests to the local node. It outlasts an election.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,10 +110,17 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
     let signals = Interruptions::listen();
     let kube = Kubernetes::new(Api::in_cluster()?, &args.pod.node);
     let cairn = globals.client().with_timeout(REQUEST_TIMEOUT);
+    let hold = Hold::new(&args.kubelet_dir);
+    hold.begin().map_err(Report::io("cannot create the plugin's directory"))?;
+    let settled = async {
+        if let Err(error) = hold.settle(&kube, &args.pod.reference()).await {
+            tracing::warn!(%error, "cannot end the wait for disruption budgets");
+        }
+        pending::<Infallible>().await
+    };
     let config = csi::Config {
         driver: names::DRIVER.into(),
         node: args.pod.node.clone(),
-        namespace: args.pod.namespace.clone(),
         kubelet_dir: args.kubelet_dir,
         volumes_dir: HostDir::new(&args.pod.host_dir).volumes(),
         endpoints: globals.endpoints(),
@@ -120,6 +130,7 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
     let stop = async move { drop(Interruptions::next(signals).await) };
     let served = tokio::select! {
         served = csi::serve(config, kube.clone(), stop) => served,
+        never = settled => match never {},
         never = control::run(&kube, &cairn, &args.pod.node, args.evict) => match never {},
         never = health::monitor(&kube, &cairn, &args.pod) => match never {},
         never = kube.volumes().follow(kube.api()) => match never {},

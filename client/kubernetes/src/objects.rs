@@ -1,5 +1,6 @@
 //! The fields of Kubernetes objects that Cairn reads. Objects are changed by patches, so other fields are never lost.
 
+mod budgets;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+pub(super) use self::budgets::Budget;
 pub(super) use self::snapshots::{Content, Snapshot};
 use super::names::{DRIVER, ELSEWHERE_PREFIX, TAINT, USED_ANNOTATION, segment_of};
 use super::parameters::{self, Parameters};
@@ -320,13 +322,19 @@ pub(super) struct HeartbeatSpec {
 pub(super) type Pod = Object<PodSpec>;
 
 #[derive(Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(super) struct PodSpec {
+    node_name: String,
     volumes: Vec<Value>,
     tolerations: Vec<Value>,
 }
 
 impl Pod {
+    /// Returns the pod's host, which is empty until it is scheduled.
+    pub(super) fn host(&self) -> &str {
+        &self.spec.node_name
+    }
+
     /// Returns the names of the pod's claims, including those of its ephemeral volumes.
     pub(super) fn claims(&self) -> impl Iterator<Item = String> {
         self.spec.volumes.iter().filter_map(|volume| match volume.get("persistentVolumeClaim") {
@@ -367,31 +375,6 @@ pub(super) struct Secret {
 impl Secret {
     pub(super) fn text(&self, key: &str) -> Option<String> {
         String::from_utf8(base64_simd::STANDARD.decode_to_vec(self.data.get(key)?).ok()?).ok()
-    }
-}
-
-/// A PodDisruptionBudget.
-#[derive(Clone, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Budget {
-    pub(super) metadata: Metadata,
-    status: BudgetStatus,
-}
-
-#[derive(Clone, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct BudgetStatus {
-    current_healthy: u32,
-    desired_healthy: u32,
-    expected_pods: u32,
-    disruptions_allowed: u32,
-}
-
-impl Budget {
-    /// Returns whether the budget allows no disruption, and lacks a pod that could change that.
-    pub(super) fn awaits_pod(&self) -> bool {
-        let BudgetStatus { current_healthy, desired_healthy, expected_pods, disruptions_allowed } = self.status;
-        disruptions_allowed == 0 && expected_pods > 0 && current_healthy < expected_pods.max(desired_healthy)
     }
 }
 

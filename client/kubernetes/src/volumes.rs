@@ -21,7 +21,6 @@ pub(super) mod pruning;
 mod requests;
 mod supervisor;
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -224,12 +223,6 @@ impl Volumes {
         let Condition { size, room, .. } =
             condition.ok_or_else(|| Code::NotFound.because(format!("{name} is not staged on this host")))?;
         size.zip(room).ok_or_else(|| Code::Aborted.because(format!("{name} has not been measured yet")))
-    }
-
-    /// Returns the namespaces of the pods that [`Volumes::stop`] restarts.
-    pub(super) fn namespaces_with_mounts(&self) -> BTreeSet<String> {
-        let mounted = self.staged().into_iter().filter(|dir| dir.spec().is_ok_and(|spec| spec.parameters.has_mount));
-        mounted.flat_map(|dir| dir.pods().unwrap_or_default()).map(|pod| pod.namespace).collect()
     }
 
     /// Saves every write up to now.

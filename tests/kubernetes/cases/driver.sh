@@ -106,24 +106,32 @@ case_host_killed_with_a_frozen_pod_and_a_hung_mount() {
     expect_note app synced
 }
 
-is_driver_ready() { namespace=$SYSTEM is_ready "$(driver_on "$1")"; }
-readiness_of() { in_driver "$1" sh -c 'cairn kubernetes ready --kubelet-dir=/var/lib/kubelet 2>&1; true'; }
+upgraded_hosts() {
+    kubectl get pods --namespace $SYSTEM -o json |
+        jq -r --arg image "$(current_image)" '.items[] | select(.spec.containers[0].image == $image).spec.nodeName[-1:]'
+}
 
-# The restarted pod finds no host, so its budget stays short.
-case_driver_awaits_a_disruption_budget() {
+# Any host may be upgraded first, so each has a pod with a mount.
+case_upgrade_awaits_a_disruption_budget() {
+    local host first budget
+    local -A uids
     use_chart
-    start_app app 2 'sync: "true"'
-    write_note app kept
-    quietly k create poddisruptionbudget app --selector test=app --max-unavailable 1
-    await "the budget is intact" prints 1 field pdb/app .status.disruptionsAllowed
-    quietly kubectl cordon "${HOSTS[@]/#/host-}"
-    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 2)"
-    await_claim_event app Restarting 'driver .* is restarting'
-    await "the new driver runs" matches "budget.*$namespace" readiness_of 2
+    budget=$namespace/all
+    for host in "${HOSTS[@]}"; do
+        start_app "app$host" "$host" 'sync: "true"'
+        write_note "app$host" kept
+        uids[$host]=$(uid_of "app$host-0")
+    done
+    quietly k create poddisruptionbudget all --selector test --min-available 3
+    quietly helm upgrade cairn "$CHART" --namespace $SYSTEM --reset-then-reuse-values --set "image=$(other_image)"
+    await "one host is upgraded" matches '^[123]$' upgraded_hosts
+    first=$(upgraded_hosts)
+    namespace=$SYSTEM await_event "Pod/$(driver_on "$first")" UpgradeWaits "$budget"
+    await "its pod is replaced" is_replaced "app$first-0" "${uids[$first]}"
     await "all hosts vote" prints 3 voters
-    sleep 10
-    quietly matches "budget.*$namespace" readiness_of 2
-    schedule_anywhere
-    await "the driver is ready" is_driver_ready 2
-    expect_note app kept
+    namespace=$SYSTEM await_event "Pod/$(driver_on "$first")" Unhealthy "$budget"
+    expect "the upgraded hosts" "$(upgraded_hosts)" "$first"
+    quietly k patch pdb all --patch 'spec: {minAvailable: 2}'
+    await_chart
+    for host in "${HOSTS[@]}"; do expect_note "app$host" kept; done
 }

@@ -91,6 +91,7 @@ change_leader() {
     done
 }
 
+is_driver_ready() { namespace=$SYSTEM is_ready "$(driver_on "$1")"; }
 in_driver() { kubectl exec --namespace $SYSTEM "$(driver_on "$1")" -c driver -- "${@:2}"; }
 
 # events KIND/NAME REASON: prints their messages.

@@ -27,7 +27,7 @@ rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
   # Failovers, and the restart of pods that were fenced or have lost their mount.
   - {apiGroups: [""], resources: [pods], verbs: [get, list, delete]}
-  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
