@@ -247,6 +247,15 @@ part_lab() {
     tests/kubernetes/run "$CARGO_TARGET_DIR/release" "$@"
 }
 
+part older-lab '[SEED] the cases that copy, restore or delete volumes, in a cluster with a past' ''
+part_older-lab() {
+    local seed=${1:-$(fresh_seed)}
+    echo "seed $seed"
+    need_all_programs
+    build_release
+    tests/kubernetes/run --past "$seed" "$CARGO_TARGET_DIR/release" copies
+}
+
 part wheel 'the installation of the Python package from git and from a wheel' 'client/python docs/python.md'
 part_wheel() {
     need_test_programs

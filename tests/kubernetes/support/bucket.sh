@@ -39,6 +39,7 @@ config: {global: {url: "$BUCKET_URL", layout: history}}
 envFrom: [{secretRef: {name: bucket}}]
 END
     await_chart
+    live_past
 }
 
 stored_history() { kubectl exec --namespace $SYSTEM daemonset/cairn -c cairnd -- cairn -o json history "$1" --from "$BUCKET_URL"; }

@@ -51,6 +51,7 @@ need_chart() {
     via=1
     use_installation chart
     await_chart
+    live_past
 }
 
 # Deletes the applications of earlier cases, and creates a namespace with the strictest Pod Security level.

@@ -1,0 +1,212 @@
+# Volumes that are bound to another claim, and their backups.
+
+use_namespace() {
+    namespace=$1
+    kubectl create namespace "$1" --dry-run=client -o json | apply
+    await "the namespace admits pods" k get serviceaccount default
+}
+
+# release_volume CLAIM: deletes a claim without pods, and keeps its volume, which is then in `volume`.
+release_volume() {
+    volume=$(volume_of "$1")
+    quietly kubectl patch pv "$volume" --patch 'spec: {persistentVolumeReclaimPolicy: Retain}'
+    quietly k delete pvc "$1"
+    await "$volume is released" prints Released field "pv/$volume" .status.phase
+}
+
+# bind_volume CLAIM CLASS: binds `volume` to a new claim, as Velero's data mover does.
+bind_volume() {
+    quietly kubectl patch pv "$volume" --patch \
+        "spec: {claimRef: {namespace: $namespace, name: $1, uid: null, resourceVersion: null}, persistentVolumeReclaimPolicy: Delete}"
+    claim "$1" "$2" '' "volumeName: $volume"
+    await_bound "$1"
+}
+
+use_bucket() {
+    create_bucket
+    trap 'stop_clients; stop_bucket; rm -r "$bucket"' EXIT
+    new_cluster
+    start_bucket
+    install_with_bucket
+}
+
+# Keeps only the bucket, and starts a cluster on one host.
+lose_cluster() {
+    lab down
+    stop_bucket
+    HOSTS=(1)
+    new_cluster
+    start_bucket
+    install_with_bucket
+}
+
+unarchived_ms() { cairn apps | jq -e --arg name "$1" '.apps[] | select(.name == $name).unarchived_ms'; }
+
+case_backup_follows_its_volume() {
+    local volume name earlier HOSTS=("${HOSTS[@]}")
+    use_bucket
+    use_namespace shop
+    start_app db 1 'restore: auto, every: 1s'
+    write_note db earlier
+    await_upload db
+    earlier=$(name_of db)
+    stop_app db
+    quietly k delete pvc db
+
+    use_namespace mover
+    for name in temporary reused; do
+        claim $name db
+        app $name $name
+        write_note $name moved
+        stop_app $name
+        release_volume $name
+        namespace=shop bind_volume "${name/temporary/db}" db
+    done
+    claim reused db
+    app reused reused
+    expect_no_note reused
+    await_claim_event reused VolumeMoved 'moved to another claim'
+    write_note reused own
+    await_upload reused
+    namespace=shop
+    app db db
+    expect_note db moved
+    write_note db newest
+    await_upload db
+
+    lose_cluster
+    class db 'restore: auto, every: 1s'
+    use_namespace mover
+    for name in temporary reused; do
+        claim $name db
+        app $name $name
+    done
+    expect_no_note temporary
+    await_claim_event temporary VolumeMoved 'moved to another claim'
+    expect_note reused own
+    use_namespace shop
+    claim db db
+    app db db
+    expect_note db newest
+    quietly lab client env AWS_ACCESS_KEY_ID=lab AWS_SECRET_ACCESS_KEY=dummy "CAIRN_GLOBAL_KEY=$bucket/key" \
+        "$programs/cairn" load "$earlier" --from "$BUCKET_URL" --out "$bucket/earlier"
+    expect "the earlier history" "$(cat "$bucket/earlier/note")" earlier
+}
+
+case_claims_that_continue_a_volume() {
+    local volume name version HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    start_app db 1 'restore: auto, every: 1s'
+    write_note db first
+    stop_app db
+    release_volume db
+    claim db db
+    app db db
+    expect_note db first
+    # The released volume returns beside its successor.
+    bind_volume twin db
+    app twin twin
+    await_claim_event twin VolumeShared "$(volume_of db)"
+    await_event Pod/twin-0 FailedMount 'was bound first'
+    clone_claim clone db twin
+    await_claim_event clone ProvisioningFailed 'was bound first'
+    stop_app twin
+    quietly k delete pvc clone twin
+
+    write_note db precious
+    stop_app db
+    name=$(name_of db)
+    await "the last save is uploaded" prints 0 unarchived_ms "$name"
+    version=$(segment "$name" .head)
+    start_app seed 1 'every: 1s'
+    write_note seed seed
+    quietly k delete pvc db
+    clone_claim db db seed
+    quietly k annotate pvc db "$DRIVER/source=use"
+    await_claim_event db DataReplaced "cairn rollback $name --version $version"
+    app db db
+    expect_note db seed
+    for _ in 1 2; do await_save db; done
+    stop_app db
+    quietly cairn rollback "$name" --version "$version"
+    app db db
+    expect_note db precious
+}
+
+case_temporary_claim_leaves_no_data() {
+    local name volume HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    # The class of the manual's recipe for Velero.
+    sed -n '/name: cairn-temporary/,/^```/s/^parameters: {\(.*\)}$/\1/p' "$root/docs/kubernetes.md" > "$state/parameters"
+    class temporary "$(grep . "$state/parameters")"
+    start_app db 1 'restore: auto'
+    write_note db secret
+    clone_claim temporary temporary db
+    await_bound temporary
+    name=$(name_of temporary) volume=$(volume_of temporary)
+    await "the bucket has the copy" prints 1 uploaded "$name"
+    quietly k delete pvc temporary
+    await "the volume is deleted" is_gone "pv/$volume"
+    quietly matches 'has no version' history_or_error "$name"
+    expect "names" "$(names_in_namespace)" 1
+}
+
+# resume_database NAME: starts it on its claim, and checks all rows in `$ledgers`, to which `pause_database` adds.
+resume_database() {
+    sed "s/storageClassName: NAME/storageClassName: year/; s/NAME/$1/g" "$here/support/postgres.yaml" | apply
+    start_clients "$1"
+    cat "$ledgers" >> "$state/$1.ledger"
+    check_rows "$1"
+}
+
+pause_database() {
+    stop_app "$1"
+    stop_clients
+    cp "$state/$1.ledger" "$ledgers"
+}
+
+case_postgres_through_a_year() {
+    local release=0.4.0 commit=f2ed6c9e volume ledgers HOSTS=("${HOSTS[@]}")
+    create_bucket
+    trap 'stop_clients; stop_bucket; rm -r "$bucket"' EXIT
+    ledgers=$bucket/ledger
+    : > "$ledgers"
+    programs=${CAIRN_RELEASED:?run tests/build-releases.sh}/$release new_cluster
+    start_bucket
+    git -C "$root" archive $commit deploy | tar -x -C "$state"
+    CHART=$state/deploy/helm/cairn install_with_bucket
+    use_namespace shop
+    class year 'restore: auto, enforceSize: "true"'
+    resume_database first
+
+    lab cairn-image "$programs"
+    helm_upgrade --set "image=$(other_image)"
+    quietly eventually cairn cluster upgrade --now
+    need_snapshots
+    take_snapshot before data-first-0
+    check_rows first
+    pause_database first
+
+    clone_claim data-second-0 year data-first-0
+    quietly k delete pvc data-first-0 --wait=false
+    resume_database second
+    pause_database second
+
+    release_volume data-second-0
+    use_namespace store
+    bind_volume data-second-0 year
+    resume_database second
+    resize data-second-0 2Gi
+    await "the claim has grown" prints 2Gi field pvc/data-second-0 .status.capacity.storage
+    check_rows second
+    pause_database second
+    helm_uninstall
+
+    lose_cluster
+    class year 'restore: auto, enforceSize: "true"'
+    use_namespace store
+    resume_database second
+    expect "the request and the size" "$(field pvc/data-second-0 '.spec.resources.requests.storage} {.status.capacity.storage')" '1Gi 2Gi'
+}
