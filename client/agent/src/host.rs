@@ -211,9 +211,9 @@ pub trait StateFiles {
     /// Returns whether the state has changes beside its path, which its digest does not cover.
     fn has_log(&self) -> bool;
 
-    /// Returns whether a file was put into the state after the former agent's last mark, with a modification time from
-    /// before that mark. Always false once this agent has started a command.
-    async fn has_backdated_file(&self) -> bool {
+    /// Returns whether a backup seems to have been copied into the state after the former agent's last mark. Always false
+    /// once this agent has started a command.
+    async fn seems_restored(&self) -> bool {
         false
     }
 

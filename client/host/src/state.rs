@@ -1,7 +1,7 @@
 //! The state path and the mark next to it.
 
-mod backdated;
 mod fingerprint;
+mod restored;
 mod selected;
 
 use std::fs::{self, Metadata, OpenOptions};
@@ -31,7 +31,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
 use super::anchor::Anchor;
-use backdated::FormerMark;
+use restored::FormerMark;
 
 /// The fingerprint of a state that cannot be read. Its save will report the error.
 pub(crate) const UNREADABLE: Print = Print { file: 0, content: 0, sure: false };
@@ -237,10 +237,10 @@ impl StatePath {
         tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
     }
 
-    /// Returns whether a file was [`backdated`] before the first command's start.
-    pub(crate) async fn has_backdated_file(&self) -> bool {
+    /// Returns whether the files seem to have been [`restored`] before the first command's start.
+    pub(crate) async fn seems_restored(&self) -> bool {
         let Self { path, selection, former_mark, .. } = self.clone();
-        tokio::task::spawn_blocking(move || former_mark.has_backdated_file(&path, &selection)).await.unwrap_or(true)
+        tokio::task::spawn_blocking(move || former_mark.seems_restored(&path, &selection)).await.unwrap_or(true)
     }
 
     /// Records that a command starts on the files.

@@ -133,6 +133,27 @@ fn backup_that_is_copied_over_the_files_of_a_crash_gives_the_newest_version_a_sa
 }
 
 #[test]
+fn plain_copy_over_the_files_of_a_crash_gives_the_newest_version_a_safety_pin_and_a_warning() {
+    let cluster = Cluster::start(2, 0);
+    let machine = Machine::with_data(&cluster, "h1", "yesterday");
+    let write_the_rest = || ["a", "b", "c"].map(|name| fs::write(machine.state.join(name), name).unwrap());
+    write_the_rest();
+    let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
+    machine.save(&mut agent, "today");
+    crash(agent);
+    let newest = cluster.show("n1", "app")["head"].as_u64().unwrap();
+
+    machine.write("yesterday");
+    write_the_rest();
+    let mut agent = Agent::start(machine.command(&cluster, "n1", &[]));
+    let undo = format!("cairn rollback app --version {newest}");
+    while !agent.until("waiting")["message"].as_str().unwrap().contains(&undo) {}
+    agent.until("started");
+    machine.save(&mut agent, "continued");
+    assert_eq!(pins(&cluster), [(newest, "unknown_descent".into())]);
+}
+
+#[test]
 fn directory_that_is_emptied_after_a_crash_is_loaded() {
     for mode in ["--capture=auto"].into_iter().chain(can_use_fuse().then_some("--capture=mount")) {
         let cluster = Cluster::start(2, 0);

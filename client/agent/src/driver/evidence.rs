@@ -2,6 +2,7 @@
 
 use cairn_client_requests::standby::Standby;
 use cairn_store::branch::BranchLabel;
+use cairn_store::safety::Cause;
 
 use super::agent::Agent;
 use crate::host::Host;
@@ -40,7 +41,18 @@ pub(super) async fn examine<H: Host>(
             host.say(Note { topic: Topic::Waiting, epoch: None, version: None, text, once: true });
         }
     }
-    (decide(&facts), files.map(|files| files.print))
+    let here = decide(&facts);
+    if let (Here::Ours { safeguard: Some(Cause::UnknownDescent), .. }, Some(head)) = (&here, facts.head)
+        && files.is_some_and(|files| files.seems_restored)
+    {
+        let (state, name, version) = (agent.config.settings.state.display(), agent.name(), head.version);
+        let text = format!(
+            "warning: {state} may have been replaced after a crash; `cairn rollback {name} --version {version}` returns to \
+             the last save"
+        );
+        host.say(Note { topic: Topic::Waiting, epoch: None, version: None, text, once: true });
+    }
+    (here, files.map(|files| files.print))
 }
 
 /// Returns the newest version, as of the last look at the name or the last load.
@@ -76,7 +88,7 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
         digest,
         directory: host.directory_id(),
         is_bare: host.is_bare(),
-        has_backdated_file: is_unsaved && may_continue && host.has_backdated_file().await,
+        seems_restored: is_unsaved && may_continue && host.seems_restored().await,
         is_volatile,
         is_as_loaded,
     })

@@ -53,8 +53,8 @@ pub struct Files {
     pub directory: Option<u64>,
     /// Whether it is a directory without a visible entry.
     pub is_bare: bool,
-    /// Whether a file was put there after the mark's last write, with an earlier modification time, as by a restore.
-    pub has_backdated_file: bool,
+    /// Whether a backup seems to have been copied there after the mark's last write.
+    pub seems_restored: bool,
     /// Whether it may lack writes that a version has (R23).
     pub is_volatile: bool,
     /// Whether it was loaded, and no process has changed it since. Its digest differs from that of its version if the
@@ -191,7 +191,7 @@ fn own_files(facts: &Facts<'_>, files: Files, mark: &Mark, descent: Descent) -> 
     // The mark may not know that the newest version has visible entries.
     let may_be_emptied = files.is_bare && mark.left.is_none();
     // A restore into the directory leaves the newer mark beside it.
-    let may_be_replaced = may_be_emptied || files.has_backdated_file;
+    let may_be_replaced = may_be_emptied || files.seems_restored;
     Here::Ours {
         doubtful: has_crashed.then_some(files.print),
         is_stopped: false,

@@ -53,8 +53,8 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         self.state.has_log()
     }
 
-    async fn has_backdated_file(&self) -> bool {
-        self.state.has_backdated_file().await
+    async fn seems_restored(&self) -> bool {
+        self.state.seems_restored().await
     }
 
     async fn print(&self) -> Option<Print> {
