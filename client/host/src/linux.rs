@@ -140,7 +140,7 @@ pub async fn run_agent(
     let Application { workload, hooks, owner, .. } = application;
     let host = LinuxHost {
         disruptions: Disruptions::new(&workload),
-        notifier: hooks.notify.is_some().then(|| Notifier::new(config.name.clone(), home.node.clone())),
+        notifier: hooks.notify.is_some().then(|| Notifier::new(config.name.clone(), home.node.clone(), &state)),
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), home, paused),
         context,
         method,

@@ -1,9 +1,10 @@
 //! `--notify`: passes takeovers, restarts and alarms to the user's command, one at a time.
 //!
 //! The agent only adds to a bounded queue, so the command can neither delay nor fail it. `alarms` decides which of several
-//! agents reports an alarm.
+//! agents reports an alarm, and `record` passes the reported ones to the next agent on this machine.
 
 mod alarms;
+mod record;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -24,7 +25,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::hook::Hooks;
+use crate::state::StatePath;
 use alarms::{Alarms, Change, Standing};
+use record::Record;
 
 /// Maximum number of waiting notices. The oldest is dropped first.
 const WAITING_MAX: usize = 64;
@@ -63,10 +66,15 @@ pub(crate) struct Notifier {
     waiting: RefCell<VecDeque<String>>,
     sending: RefCell<Option<String>>,
     added: Notify,
+    /// The cluster's alarms, as of the last notice about them. `None` until the record is read.
+    alarms: RefCell<Option<Alarms>>,
+    record: Record,
+    /// Whether a notice was never delivered.
+    has_dropped: Cell<bool>,
 }
 
 impl Notifier {
-    pub(crate) fn new(name: Name, node: NodeName) -> Self {
+    pub(crate) fn new(name: Name, node: NodeName, state: &StatePath) -> Self {
         Self {
             name,
             node,
@@ -74,6 +82,9 @@ impl Notifier {
             waiting: RefCell::default(),
             sending: RefCell::default(),
             added: Notify::new(),
+            alarms: RefCell::default(),
+            record: Record::new(state),
+            has_dropped: Cell::default(),
         }
     }
 
@@ -112,6 +123,7 @@ impl Notifier {
         if waiting.len() >= WAITING_MAX {
             tracing::warn!("the --notify command is {WAITING_MAX} notices behind: dropping the oldest");
             waiting.pop_front();
+            self.has_dropped.set(true);
         }
         waiting.extend(serde_json::to_string(notice).map(|line| line + "\n"));
         self.added.notify_one();
@@ -146,12 +158,21 @@ impl Notifier {
                 match hooks.notify(&line).await {
                     Ok(()) => break,
                     Err(why) if attempt == TRIES => {
-                        tracing::warn!("the --notify command failed {TRIES} times: {why}")
+                        self.has_dropped.set(true);
+                        tracing::warn!(
+                            "the --notify command failed {TRIES} times: {why}; dropping {}",
+                            line.trim_end()
+                        )
                     }
                     Err(_) => sleep(backoff.next_delay()).await,
                 }
             }
             self.sending.take();
+        }
+        // An alarm counts as reported only after its delivery, so the next agent repeats those in doubt.
+        let reported = self.alarms.borrow().as_ref().map(Alarms::reported);
+        if let Some(reported) = reported {
+            self.record.write(if self.has_dropped.get() { Alarms::default() } else { reported }).await;
         }
     }
 
@@ -163,10 +184,10 @@ impl Notifier {
 
     async fn watch_alarms(&self, hooks: &Hooks, client: &Client) -> Infallible {
         let (name, client) = (&self.name, client.with_timeout(ALARM_POLL));
-        let (mut of_cluster, mut own) = (Alarms::default(), Alarms::default());
+        let mut of_cluster = self.record.read().await;
+        let mut own = Alarms::default();
         let mut replied_at = Instant::now();
         loop {
-            sleep(ALARM_POLL).await;
             let mut local = Standing::new();
             let changes = match client.app(name).await {
                 Ok(app) => Ok(of_cluster.update(alarms::of(&app), app.notifier.is_none_or(|node| node == self.node))),
@@ -190,8 +211,10 @@ impl Notifier {
                     true => self.notice("alarm_ended", format!("ended: {message}")),
                     false => self.notice("alarm", message),
                 };
-                self.add(&Notice { kind: Some(kind), ..notice });
+                self.add(&Notice { kind: Some(&kind), ..notice });
             }
+            self.alarms.replace(Some(of_cluster.clone()));
+            sleep(ALARM_POLL).await;
         }
     }
 }

@@ -98,6 +98,28 @@ fn notices_of_a_restart_a_takeover_and_an_alarm_survive_a_failing_receiver() {
 }
 
 #[test]
+fn agents_that_a_failing_command_keeps_ending_report_restarts_and_one_alarm() {
+    let cluster = prepared::start(3, 0, &[]);
+    let log = cluster.scratch().join("notices");
+    let receiver = format!("cat >> {}", log.display());
+    let flags = ["--lease", "20s", "--restarts", "0", "--fall-back", "0s", "--notify", &receiver];
+    let count = |word: &str| fs::read_to_string(&log).unwrap_or_default().matches(word).count();
+    let fail = || drop(start(&cluster, "n1", "app", &flags, "sleep 1; exit 7").end().expect(7));
+    let mut agent = start(&cluster, "n1", "app", &flags, COUNTER);
+    agent.until("saved");
+    agent.signal(Signal::TERM);
+    agent.end().expect(0);
+    until("the alarm is reported", || {
+        fail();
+        (count("runs_nowhere") > 0).then_some(())
+    });
+    fail();
+    let _agent = start(&cluster, "n1", "app", &flags, COUNTER);
+    until("its end is reported", || (count("alarm_ended") > 0).then_some(()));
+    assert_eq!([count(r#""alarm""#), count(r#""takeover""#)], [1, 0], "{:?}", fs::read_to_string(&log));
+}
+
+#[test]
 fn receiver_that_hangs_delays_neither_a_restart_nor_a_stop() {
     let cluster = prepared::start(3, 0, &[]);
     let script = format!(r#"[ -e "$CAIRN_STATE.failed" ] || {{ : > "$CAIRN_STATE.failed"; exit 1; }}; {COUNTER}"#);

@@ -61,7 +61,8 @@ impl Incidents {
 
     fn ownership(&self, seen: &Seen, mark: Option<&Mark>) -> Ownership {
         let known = self.former.as_ref().filter(|former| former.epoch == seen.epoch);
-        let is_marked = mark.is_some_and(|mark| mark.epoch == seen.epoch && mark.held != Held::Copy);
+        let is_marked =
+            mark.is_some_and(|mark| mark.epoch == seen.epoch && (mark.held != Held::Copy || mark.was_owner));
         Ownership {
             epoch: seen.epoch,
             is_own: seen.ours || seen.owner.is_none() && known.map_or(is_marked, |known| known.is_own),

@@ -55,6 +55,9 @@ pub struct Mark {
     /// The versions that this agent has pinned.
     #[serde(default)]
     pub pins: BTreeSet<Version>,
+    /// Whether this agent has owned `epoch`, although the state counts as a [`Held::Copy`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_owner: bool,
     /// The application's history on this machine.
     #[serde(default, skip_serializing_if = "is_blank")]
     pub track_record: TrackRecord,
@@ -102,6 +105,7 @@ impl Mark {
             snapshot: None,
             left: None,
             pins: BTreeSet::new(),
+            was_owner: false,
             track_record: TrackRecord::default(),
         }
     }

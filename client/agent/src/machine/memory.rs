@@ -92,6 +92,7 @@ impl Memory {
     /// Records that the newest version takes precedence over the state at the path.
     pub(super) fn set_outdated(&mut self, epoch: Epoch) {
         self.set(epoch, Held::Copy, None);
+        self.mark.iter_mut().for_each(|mark| mark.was_owner = true);
     }
 
     /// Records that the state at the path belongs to this epoch and was last written by a command.
@@ -149,6 +150,6 @@ impl Memory {
         let name = self.name.clone();
         let before = self.mark.take().unwrap_or_else(|| Mark::new(name.clone(), epoch, held));
         let left = before.left.filter(|_| held == Held::Copy);
-        self.mark = Some(Mark { name, epoch, claiming: false, held, digest, left, ..before });
+        self.mark = Some(Mark { name, epoch, claiming: false, was_owner: false, held, digest, left, ..before });
     }
 }

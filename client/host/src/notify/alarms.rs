@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairn_client_protocol::api::apps::App;
+use serde::{Deserialize, Serialize};
 
 /// The message of each kind of alarm.
 pub(super) type Standing = BTreeMap<&'static str, String>;
@@ -13,14 +14,14 @@ pub(super) type Standing = BTreeMap<&'static str, String>;
 /// The beginning or the end of an alarm.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Change {
-    pub(super) kind: &'static str,
+    pub(super) kind: String,
     pub(super) has_ended: bool,
     pub(super) message: String,
 }
 
 /// The message of each standing alarm, and whether this agent has reported its beginning.
-#[derive(Default)]
-pub(super) struct Alarms(BTreeMap<&'static str, (String, bool)>);
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Alarms(BTreeMap<String, (String, bool)>);
 
 /// Returns the problems of an application that fail `cairn cluster health`.
 pub(super) fn of(app: &App) -> Standing {
@@ -30,6 +31,15 @@ pub(super) fn of(app: &App) -> Standing {
 }
 
 impl Alarms {
+    /// Returns the alarms whose beginning this agent has reported.
+    pub(super) fn reported(&self) -> Self {
+        Self(self.0.clone().into_iter().filter(|(_, (_, is_reported))| *is_reported).collect())
+    }
+
+    pub(super) fn kinds(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
     /// Returns the changes that this agent reports.
     pub(super) fn update(&mut self, standing: Standing, is_notifier: bool) -> Vec<Change> {
         let mut before = std::mem::take(&mut self.0);
@@ -37,9 +47,9 @@ impl Alarms {
         for (kind, message) in standing {
             let is_reported = before.remove(kind).is_some_and(|(_, is_reported)| is_reported);
             if is_notifier && !is_reported {
-                changes.push(Change { kind, has_ended: false, message: message.clone() });
+                changes.push(Change { kind: kind.into(), has_ended: false, message: message.clone() });
             }
-            self.0.insert(kind, (message, is_reported || is_notifier));
+            self.0.insert(kind.into(), (message, is_reported || is_notifier));
         }
         let ended = before.into_iter().filter(|(_, (_, is_reported))| *is_reported || is_notifier);
         ended.map(|(kind, (message, _))| Change { kind, has_ended: true, message }).chain(changes).collect()
