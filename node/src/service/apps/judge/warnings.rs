@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client_protocol::api::apps::{App, AppState, Warning, WarningKind};
+use cairn_client_protocol::api::apps::{App, AppState, Check, Warning, WarningKind};
 use cairn_client_protocol::status_file::{PathProblem, overdue_after};
 use cairn_store::level::Level;
 use cairn_store::node::NodeName;
@@ -24,7 +24,7 @@ pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
         covered_path(case),
         bypass(case, app),
         unfenced(case, app),
-        not_serving(app).or_else(|| cut_off(case, app, gaps)),
+        not_serving(case, app).or_else(|| cut_off(case, app, gaps)),
         single_copy(case),
         no_version(case, app, gaps),
         unsaved_volume(case),
@@ -204,9 +204,14 @@ fn unsaved_volume(case: &Case<'_>) -> Option<Warning> {
     Some(Warning { kind: WarningKind::UnsavedVolume, message, fails_health: false })
 }
 
-fn not_serving(app: &App) -> Option<Warning> {
-    let message =
-        format!("{} does not serve on {}: {}", app.name, app.node.as_ref()?, app.disruption.as_ref()?.reason);
+/// A new agent grants the application its time to start again. That must not look like a recovery.
+fn not_serving(case: &Case<'_>, app: &App) -> Option<Warning> {
+    let has_not_recovered =
+        app.health == Some(Check::Starting) && case.owning_agent().is_some_and(|agent| case.has_given_up(agent));
+    let reason = app.disruption.as_ref().map(|disruption| disruption.reason.as_str());
+    let reason =
+        reason.or(has_not_recovered.then_some("its health check has not passed since it last failed there"))?;
+    let message = format!("{} does not serve on {}: {reason}", app.name, app.node.as_ref()?);
     Some(Warning { kind: WarningKind::NotServing, message, fails_health: true })
 }
 

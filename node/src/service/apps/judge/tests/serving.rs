@@ -35,6 +35,18 @@ fn disruption_of_the_owner_fails_health() {
 }
 
 #[test]
+fn owner_that_has_given_up_before_fails_health_until_its_check_passes() {
+    let mut scene = Scene::new();
+    scene.activity(1).health = Some(Check::Starting);
+    assert_eq!(scene.findings(0), []);
+    let track_record = TrackRecord { served_in: None, gave_up_in: Some(Epoch(1)) };
+    scene.status(1).evidence.readiness = Some(Readiness { track_record, ..Readiness::default() });
+    assert_eq!(scene.findings(0), [(NotServing, true)]);
+    scene.activity(1).health = Some(Check::Passing);
+    assert_eq!(scene.findings(0), []);
+}
+
+#[test]
 fn owner_that_is_up_and_does_not_reply_fails_health_after_30_seconds() {
     let mut scene = Scene { silent: Some(1), ..Scene::new() };
     scene.state.level = Level::APPLICATIONS;
