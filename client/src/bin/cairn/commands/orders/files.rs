@@ -1,5 +1,7 @@
 //! `cairn rollback --files`
 
+use std::os::unix::fs::MetadataExt;
+
 use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, ToArgs};
 use cairn_client_protocol::api::history::TakeOptions;
 use cairn_client_protocol::api::{Code, Error};
@@ -25,6 +27,12 @@ pub(crate) async fn run(
         return Err(Report::invalid("--files takes a single name", "run the command once for each name"));
     };
     let given = given::inspect(path).await?;
+    if given.path.metadata().is_ok_and(|found| found.uid() == 0) {
+        let path = given.path.display();
+        output.warn(&format!(
+            "{path} belongs to root, and keeps its owners; if {name} runs as another user, chown it and repeat this"
+        ));
+    }
     let replace = async |client: &Client| {
         let progress = ProgressLine::default();
         client.roll_back_to_files(name, given, progress.observer()).await
