@@ -6,21 +6,29 @@
 
 use crate::api::{Api, Error};
 use crate::names::{DRIVER, SOURCE_ANNOTATION};
-use crate::objects::{Claim, Content, Metadata, Resource, Snapshot, Volume};
+use crate::objects::{Claim, Content, Metadata, ObjectRef, Resource, Snapshot, Volume};
 
 /// Describes one copy that waits for a released volume. It asks the API server, because a cache may lack that copy.
 pub(crate) async fn find(api: &Api, volume: &Volume) -> Result<Option<String>, Error> {
-    let Some(former) = volume.released_claim() else { return Ok(None) };
-    let namespace = &former.namespace;
+    let Some(ObjectRef { namespace, .. }) = volume.released_claim() else { return Ok(None) };
+    // The snapshot controller creates no content while the claim is missing.
+    let is_unready = |snapshot: &Snapshot| {
+        !snapshot.status.ready_to_use
+            && !snapshot.metadata.is_terminating()
+            && is_source_of_snapshot(volume, snapshot)
+    };
+    match first(api, namespace, is_unready).await? {
+        Some(snapshot) => Ok(Some(format!("the snapshot {namespace}/{}", snapshot.metadata.name))),
+        None => find_begun(api, volume).await,
+    }
+}
+
+/// Works like [`find`], for the copies that Cairn can complete without a new claim of the former name.
+pub(crate) async fn find_begun(api: &Api, volume: &Volume) -> Result<Option<String>, Error> {
+    let Some(ObjectRef { namespace, .. }) = volume.released_claim() else { return Ok(None) };
     if let Some(clone) = first(api, namespace, |claim| is_pending(claim) && is_source_of(volume, claim)).await? {
         return Ok(Some(format!("the clone {namespace}/{}", clone.metadata.name)));
     }
-    // The snapshot controller creates a content before it binds the snapshot, so this order misses neither.
-    let is_unbound = |snapshot: &Snapshot| {
-        snapshot.status.bound_volume_snapshot_content_name.is_empty()
-            && !snapshot.metadata.is_terminating()
-            && is_meant(volume, &snapshot.metadata, &snapshot.spec.source.persistent_volume_claim_name)
-    };
     let is_untaken = |Content { metadata, spec, status }: &Content| {
         let has_source = spec.driver == DRIVER && spec.source.volume_handle.as_deref() == volume.segment();
         has_source
@@ -28,11 +36,13 @@ pub(crate) async fn find(api: &Api, volume: &Volume) -> Result<Option<String>, E
             && !status.ready_to_use
             && !metadata.is_terminating()
     };
-    let name = match first(api, namespace, is_unbound).await? {
-        Some(snapshot) => Some(snapshot.metadata.name),
-        None => first(api, "", is_untaken).await?.map(|content| content.spec.volume_snapshot_ref.name),
-    };
-    Ok(name.map(|name| format!("the snapshot {namespace}/{name}")))
+    let content = first(api, "", is_untaken).await?;
+    Ok(content.map(|content| format!("the snapshot {namespace}/{}", content.spec.volume_snapshot_ref.name)))
+}
+
+/// Returns whether a snapshot names the claim that a volume has, or had when the snapshot was created.
+pub(crate) fn is_source_of_snapshot(volume: &Volume, snapshot: &Snapshot) -> bool {
+    is_meant(volume, &snapshot.metadata, &snapshot.spec.source.persistent_volume_claim_name)
 }
 
 /// Returns whether a claim is a clone of the claim that a volume has, or had when the clone was created.
@@ -44,7 +54,7 @@ pub(crate) fn is_source_of(volume: &Volume, clone: &Claim) -> bool {
 
 /// Returns whether a request that names a claim in its own namespace means this volume.
 fn is_meant(volume: &Volume, request: &Metadata, claim: &str) -> bool {
-    let was_in_time = || volume.status.phase_since().is_none_or(|release| request.created() <= Some(release));
+    let was_in_time = || volume.status.phase_since().is_some_and(|release| request.created() <= Some(release));
     let known = volume.bound_claim().or_else(|| volume.released_claim().filter(|_| was_in_time()));
     known.is_some_and(|known| known.namespace == request.namespace && known.name == claim)
 }

@@ -109,7 +109,7 @@ case_postgres_snapshot() {
     done
 }
 
-# With one replica, one of the three leaders holds no copy of the source.
+# With one replica, a leader may hold no copy of the source. At most one of them is its first holder.
 case_copies_under_each_leader() {
     local round
     use_chart
@@ -132,21 +132,26 @@ case_copies_under_each_leader() {
 case_source_outlives_its_pending_copies() {
     local volume name
     use_chart
+    need_snapshots
     start_app old 2 'every: never'
     write_note old only-copy
     volume=$(volume_of old)
     stop_app old
     clone_claim new late old
     size=1Mi clone_claim small late old
+    apply <<< "# A snapshot without a content.
+{apiVersion: $SNAPSHOT_API/v1, kind: VolumeSnapshot, metadata: {name: last}, spec: {source: {persistentVolumeClaimName: old}}}"
     quietly k delete pvc old
-    namespace=default await_event "PersistentVolume/$volume" VolumeFailedDelete 'the clone .* waits'
+    namespace=default await_event "PersistentVolume/$volume" VolumeFailedDelete 'waits for the data'
     # Neither a later claim of that name nor a later clone changes the source.
     start_app old 1 'every: never'
     write_note old unrelated
     clone_claim later late old
     class late ''
-    for name in new later; do app $name $name; done
-    expect_note new only-copy
+    serve_snapshot last "volumeHandle: $(name_of old)"
+    restore_claim restored late last
+    for name in new later restored; do app $name $name; done
+    for name in new restored; do expect_note $name only-copy; done
     expect_note later unrelated
     await_claim_event small ProvisioningFailed 'at least that size'
     expect "the source" "$(field "pv/$volume" .status.phase)" Released

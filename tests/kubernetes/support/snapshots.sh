@@ -37,13 +37,18 @@ import_snapshot() { create_snapshot "$1" "snapshotHandle: $2"; }
 
 # create_snapshot NAME SOURCE: the driver reads the source only from the content.
 create_snapshot() {
-    local content
     apply <<END
 apiVersion: $SNAPSHOT_API/v1
 kind: VolumeSnapshot
 metadata: {name: $1}
 spec: {volumeSnapshotClassName: cairn}
 END
+    serve_snapshot "$@"
+}
+
+# serve_snapshot NAME SOURCE
+serve_snapshot() {
+    local content
     content=$(content_of "$1")
     apply <<END
 apiVersion: $SNAPSHOT_API/v1

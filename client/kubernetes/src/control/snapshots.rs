@@ -16,7 +16,8 @@ use super::copy::{self, Source, Target};
 use crate::events::Event;
 use crate::message::describe;
 use crate::names::{self, SIZE_LABEL, SNAPSHOT_PREFIX};
-use crate::objects::{Content, ObjectRef, Volume};
+use crate::objects::{Content, ObjectRef, Snapshot, Volume};
+use crate::pending_copies::is_source_of_snapshot;
 use crate::sharing::user_of;
 
 /// The snapshot controller sets this finalizer, and the driver removes it.
@@ -91,17 +92,8 @@ async fn is_disposable(context: &Context<'_>, content: &Content, name: &Name) ->
 
 async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(), Report> {
     if let Some(handle) = &content.spec.source.volume_handle {
-        let volumes = context.volumes.objects().await;
-        let namespace = &content.spec.volume_snapshot_ref.namespace;
-        let is_released = |volume: &&Volume| {
-            volume.segment() == Some(handle) && volume.released_claim().is_some_and(|it| it.namespace == *namespace)
-        };
-        let volume = user_of(handle, volumes.values()).or_else(|| volumes.values().find(is_released));
-        // The content names only the segment, which a waiting volume in another namespace may have too.
-        if volume.and_then(Volume::bound_claim).is_some_and(|claim| claim.namespace != *namespace) {
-            let message = format!("a claim in another namespace uses {handle}");
-            return Err(Report::invalid(message, "see the events of this snapshot's claim"));
-        }
+        let volume = source_of(context, content, handle).await?;
+        let volume = volume.as_ref();
         let size = volume.and_then(|volume| volume.spec.capacity.bytes());
         let deleted = || Report::invalid(format!("the claim of {handle} was deleted"), "delete this snapshot");
         let source = async { Ok(Source::Volume(volume.ok_or_else(deleted)?.clone().into())) };
@@ -123,6 +115,27 @@ async fn take(context: &Context<'_>, content: &Content, name: &Name) -> Result<(
         "error": null,
     });
     Ok(context.api.patch_status(content, status).await.map(drop)?)
+}
+
+/// Returns the volume that the snapshot's claim had when the snapshot was created.
+async fn source_of(context: &Context<'_>, content: &Content, handle: &str) -> Result<Option<Volume>, Report> {
+    let ObjectRef { namespace, name, .. } = &content.spec.volume_snapshot_ref;
+    let snapshot = context.api.get::<Snapshot>(namespace, name).await?;
+    let volumes = context.volumes.objects().await;
+    let released =
+        || volumes.values().filter(|it| it.released_claim().is_some_and(|claim| claim.namespace == *namespace));
+    // The snapshot controller may have waited for a later claim of the same name, and then names that claim's volume.
+    let is_earlier = |volume: &&Volume| {
+        volume.segment() != Some(handle) && snapshot.as_ref().is_some_and(|it| is_source_of_snapshot(volume, it))
+    };
+    let earlier = released().filter(is_earlier).min_by_key(|volume| volume.status.phase_since());
+    let volume = earlier.or_else(|| user_of(handle, volumes.values()));
+    // The content names only the segment, which a waiting volume in another namespace may have too.
+    if volume.and_then(Volume::bound_claim).is_some_and(|claim| claim.namespace != *namespace) {
+        let message = format!("a claim in another namespace uses {handle}");
+        return Err(Report::invalid(message, "see the events of this snapshot's claim"));
+    }
+    Ok(volume.or_else(|| released().find(|volume| volume.segment() == Some(handle))).cloned())
 }
 
 /// Reports to the source's claim, and to the content, from which the snapshot controller copies the error.

@@ -30,6 +30,7 @@ pub(crate) struct SnapshotSource {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct SnapshotStatus {
     pub(crate) bound_volume_snapshot_content_name: String,
+    pub(crate) ready_to_use: bool,
 }
 
 /// A VolumeSnapshotContent, which the snapshot controller creates for the driver.

@@ -93,7 +93,7 @@ async fn may_continue(context: &Context<'_>, claim: &ObjectRef, name: &Name) -> 
                 return Err(waits("is bound to another claim", "wait until that is deleted, or choose another name"));
             }
         }
-        if let Some(copy) = pending_copies::find(context.api, &volume).await? {
+        if let Some(copy) = pending_copies::find_begun(context.api, &volume).await? {
             return Err(waits(&format!("{copy} must get it first"), "see the events of that copy, or delete it"));
         }
     }
