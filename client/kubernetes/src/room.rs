@@ -52,12 +52,14 @@ impl Room {
 }
 
 /// Returns the capacity of a restored volume, if its claim's `request` is too small. The claim may have grown, and come
-/// back from its template. A history of release 0.4.0 has no `recorded` capacity, so its data gets room for a quarter more.
+/// back from its template. A history of release 0.4.0 has no `recorded` capacity. Data that exceeds both gets room for a
+/// quarter more.
 pub(crate) fn restored_capacity(request: &Storage, recorded: Option<Storage>, data_bytes: u64) -> Option<Storage> {
     let for_data =
         || Storage { storage: format!("{}Mi", data_bytes.saturating_add(data_bytes / 4).div_ceil(1 << 20)) };
-    let needed = recorded.or_else(|| (request.bytes() < Some(data_bytes)).then(for_data));
-    needed.filter(|needed| needed.bytes() > request.bytes())
+    let grown = recorded.filter(|recorded| recorded.bytes() > request.bytes());
+    let has_room = grown.as_ref().unwrap_or(request).bytes() >= Some(data_bytes);
+    if has_room { grown } else { Some(for_data()) }
 }
 
 /// Returns a warning if a full volume of this `size` would not fit the `largest` host.
@@ -80,7 +82,7 @@ mod tests {
         let size = |text: &str| Storage { storage: text.into() };
         for (recorded, data_mibs, expected) in [
             (Some("2Gi"), 1, Some("2Gi")),
-            (Some("1Gi"), 2000, None),
+            (Some("1Gi"), 2000, Some("2500Mi")),
             (Some("1Mi"), 1, None),
             (None, 1024, None),
             (None, 2000, Some("2500Mi")),

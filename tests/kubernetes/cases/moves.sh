@@ -193,6 +193,8 @@ case_postgres_through_a_year() {
     quietly k delete pvc data-first-0 --wait=false
     resume_database second
     pause_database second
+    restore_claim restored year before
+    await_bound restored
 
     release_volume data-second-0
     use_namespace store

@@ -67,9 +67,11 @@ pub(super) async fn restore(
 /// Chooses the history of the last claim with this name, or a new one if that volume has moved to another claim.
 async fn choose_name(context: &Context<'_>, claim: &ObjectRef) -> Result<Resolved, Report> {
     let alias = names::parse(&names::lasting_segment_of(&claim.namespace, &claim.name))?;
-    let resolved = context.cairn.with_timeout(BUCKET_TIMEOUT).send(&ResolveAlias { alias: alias.clone() }).await;
-    if let Some(resolved) = resolved.map_err(|error| explain(&alias, error))?
-        && may_continue(context, claim, &resolved.name).await?
+    let resolved = resolve(context, &alias).await?;
+    let (volumes, _) = context.api.list("", &[], |volume: &Volume| volume.segment().is_some()).await?;
+    check_recorded(context, claim, &volumes, &alias).await?;
+    if let Some(resolved) = resolved
+        && may_continue(context, claim, &volumes, &resolved.name).await?
     {
         return Ok(resolved);
     }
@@ -78,22 +80,58 @@ async fn choose_name(context: &Context<'_>, claim: &ObjectRef) -> Result<Resolve
     Ok(Resolved { name: names::parse(&claim.segment())?, labels: Labels::new() })
 }
 
+async fn resolve(context: &Context<'_>, alias: &Name) -> Result<Option<Resolved>, Error> {
+    let resolved = context.cairn.with_timeout(BUCKET_TIMEOUT).send(&ResolveAlias { alias: alias.clone() }).await;
+    resolved.map_err(|error| explain(alias, error))
+}
+
+/// Fails if the last claim of this name had a volume that was moved to it, and the bucket has never recorded that.
+/// Whether a later claim has had other data is then unknown.
+async fn check_recorded(
+    context: &Context<'_>,
+    claim: &ObjectRef,
+    all: &[Volume],
+    alias: &Name,
+) -> Result<(), Report> {
+    let former = all
+        .iter()
+        .filter(|volume| follows(volume) && volume.released_claim().is_some_and(|it| is_namesake(it, claim)));
+    let Some(volume) = former.max_by_key(|volume| volume.status.phase_since()) else { return Ok(()) };
+    let Some(name) = volume.name().filter(|name| name != alias) else { return Ok(()) };
+    if resolve(context, &name).await?.is_none_or(|resolved| resolved.name != name) {
+        return Ok(());
+    }
+    let volume = &volume.metadata.name;
+    Err(Report::invalid(
+        format!("volume {volume} was moved to a claim of this name, but the bucket has not recorded that"),
+        "bind that volume again to continue its data, or delete it",
+    ))
+}
+
 /// Returns `false` if a volume of this cluster has taken the data to another claim. The bucket may not know that yet.
-async fn may_continue(context: &Context<'_>, claim: &ObjectRef, name: &Name) -> Result<bool, Report> {
-    let (same, _) = context.api.list("", &[], |volume: &Volume| volume.segment() == Some(name.as_str())).await?;
-    for volume in same {
+async fn may_continue(context: &Context<'_>, claim: &ObjectRef, all: &[Volume], name: &Name) -> Result<bool, Report> {
+    let same = || all.iter().filter(|volume| volume.segment() == Some(name.as_str()));
+    let last_change = same().map(|volume| volume.status.phase_since()).max().flatten();
+    // A successor has continued the data of a volume that was released earlier.
+    for volume in same().filter(|it| it.released_claim().is_none() || it.status.phase_since() == last_change) {
         let waits = |why: &str, hint: &str| {
             Report::invalid(format!("volume {} has the data of {name}, and {why}", volume.metadata.name), hint)
         };
-        match standing(&volume, claim) {
+        match standing(volume, claim) {
             Standing::Free => {}
             Standing::Moved => return Ok(false),
             Standing::Moving => return Err(waits("is about to be bound again", "bind it to a claim, or delete it")),
+            Standing::InDoubt => {
+                return Err(waits(
+                    "was last bound to another claim",
+                    "delete it if it is left over, or choose another name",
+                ));
+            }
             Standing::Lent => {
                 return Err(waits("is bound to another claim", "wait until that is deleted, or choose another name"));
             }
         }
-        if let Some(copy) = pending_copies::find_begun(context.api, &volume).await? {
+        if let Some(copy) = pending_copies::find_begun(context.api, volume).await? {
             return Err(waits(&format!("{copy} must get it first"), "see the events of that copy, or delete it"));
         }
     }
@@ -109,21 +147,31 @@ enum Standing {
     Moved,
     /// An operator has freed the volume for another claim.
     Moving,
+    /// The volume has moved without a record in the bucket, or it is the predecessor of one that has moved here.
+    InDoubt,
     /// A static volume uses the data, but does not take its backup along.
     Lent,
 }
 
 fn standing(volume: &Volume, claim: &ObjectRef) -> Standing {
-    let has_name = |other: &ObjectRef| other.namespace == claim.namespace && other.name == claim.name;
-    let follows = volume.parameters().is_some_and(|parameters| parameters.restore.is_some());
     let is_own = volume.spec.claim_ref.as_ref().is_some_and(|other| other.uid == claim.uid);
     match (volume.bound_claim(), volume.released_claim()) {
         _ if is_own => Standing::Free,
-        (Some(other), _) | (_, Some(other)) if follows && !has_name(other) => Standing::Moved,
+        (Some(other), _) if follows(volume) && !is_namesake(other, claim) => Standing::Moved,
         (Some(_), _) => Standing::Lent,
-        (None, None) if follows => Standing::Moving,
+        (_, Some(other)) if follows(volume) && !is_namesake(other, claim) => Standing::InDoubt,
+        (None, None) if follows(volume) => Standing::Moving,
         (None, _) => Standing::Free,
     }
+}
+
+/// Returns whether the volume's backup follows it to another claim.
+fn follows(volume: &Volume) -> bool {
+    volume.parameters().is_some_and(|parameters| parameters.restore.is_some())
+}
+
+fn is_namesake(one: &ObjectRef, other: &ObjectRef) -> bool {
+    one.namespace == other.namespace && one.name == other.name
 }
 
 /// Pins the version that a `dataSource` is about to replace, and warns. The annotation may have been left in a manifest.
@@ -203,7 +251,7 @@ mod tests {
             (false, "Pending", ["shop", "db", "new"], Standing::Free),
             (false, "Bound", ["shop", "db", "old"], Standing::Lent),
             (false, "Bound", ["other", "db", "old"], Standing::Moved),
-            (false, "Released", ["shop", "other", "old"], Standing::Moved),
+            (false, "Released", ["shop", "other", "old"], Standing::InDoubt),
             (false, "Released", ["shop", "db", ""], Standing::Moving),
             (false, "Available", ["other", "db", ""], Standing::Moving),
             (true, "Bound", ["other", "db", "old"], Standing::Lent),
