@@ -213,7 +213,9 @@ impl Deployment {
                 checked = versions.last().map(|(version, _)| (segment.id, *version));
                 let pinned = state.safety_pins_of(segment).map(|(version, _)| version);
                 let pinned = pinned.filter(|version| segment.versions.contains_key(version)).collect();
-                if let Some(wrong) = descended::violation(self.name(), &versions, &pinned) {
+                // The ledger lags by a step. It may still lack a rollback that has just ended its target's pin.
+                let is_current = checked == Some((segment.id, segment.head));
+                if is_current && let Some(wrong) = descended::violation(self.name(), &versions, &pinned) {
                     bail!("{wrong}");
                 }
             }
