@@ -3,11 +3,13 @@
 //! - [`repair_jobs`]: the leader's running repairs;
 //! - [`agent_status`]: the failover agents on this machine; `applications`: those of all members;
 //! - `survey`, [`census`]: the problems of all segments, and their numbers;
+//! - [`finish`]: the wait for the pending uploads, at a stop or on request;
 //! - `state_sizes`: the files and bytes that each application has saved.
 
 pub mod agent_status;
 pub(crate) mod applications;
 pub mod census;
+pub mod finish;
 pub mod repair_jobs;
 pub(crate) mod state_sizes;
 pub(crate) mod survey;

@@ -3,12 +3,10 @@
 //! - [`reach`]: checks whether this node can reach it;
 //! - [`archive`]: uploads whole versions; [`histories`]: starts the uploads of patches;
 //! - [`backup`]: uploads metadata backups;
-//! - [`finish`]: waits for the uploads before the node stops;
 //! - [`sweep`]: the only code that deletes whole versions from it.
 
 pub mod archive;
 pub mod backup;
-pub mod finish;
 pub mod histories;
 pub mod reach;
 pub mod sweep;

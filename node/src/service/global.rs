@@ -12,9 +12,9 @@ use cairn_store::segment::CopyState;
 use futures::StreamExt;
 
 use super::Service;
-use crate::background::global::finish::finish_on_request;
 use crate::cluster::planning::{backlog, unarchived_for};
 use crate::core::Core;
+use crate::core::finish::finish_on_request;
 use crate::core::survey::Survey;
 use crate::raft::rpc::{self, GlobalReport};
 

@@ -1,18 +1,16 @@
 //! Wakes the uploader of each history that lacks a version which this node has to upload.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_store::archive::history::CursorState;
-use cairn_store::id::NodeId;
 use cairn_store::meta::State;
 use cairn_store::meta::subset::Subset;
-use cairn_store::plan::archive::Rule;
-use cairn_store::plan::archive::history::{is_behind, uploader};
+use cairn_store::plan::archive::history::uploader;
 use cairn_store::segment::Segment;
 
 use crate::core::Core;
+use crate::core::finish::{awaits_upload, writers};
 use crate::history::Histories;
 
 /// The rest after a scan, as a multiple of the time that the scan took.
@@ -63,16 +61,4 @@ fn scan(core: &Core, state: &State, behind: &mut Subset) -> Vec<Arc<Segment>> {
         Vec::from_iter(selected.segments.values().filter(|it| uploader(it, can_write) == Some(core.me())).cloned());
     due.sort_by_key(|segment| segment.versions.get(&cursor(segment)?.version).map(|record| record.created));
     due
-}
-
-/// Returns whether a history lacks the segment's newest version, and this cluster may still write it.
-pub(super) fn awaits_upload(state: &State, segment: &Segment, rule: &Rule) -> bool {
-    is_behind(segment, state.archive(segment.id), rule)
-        && state.cursors.get(&segment.id).is_none_or(|cursor| cursor.state == CursorState::Writing)
-}
-
-/// Returns the members that can upload now.
-pub(super) fn writers(core: &Core, state: &State) -> BTreeSet<NodeId> {
-    let can_write = |node: &NodeId| state.is_up(*node) && core.global.is_writable_by(state, *node);
-    state.members.keys().copied().filter(can_write).collect()
 }

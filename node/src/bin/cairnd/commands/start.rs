@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_node::background::global::finish::{finish_uploads, report_missing};
 use cairn_node::background::member::seek::seek;
 use cairn_node::cluster::keyring::Keyring;
 use cairn_node::config::Config;
 use cairn_node::core::Core;
+use cairn_node::core::finish::{finish_uploads, report_missing};
 use cairn_node::env::Env;
 use cairn_node::env::catalogue::SledCatalogue;
 use cairn_node::env::real::{SocketNet, SystemClock, SystemRng, TokioSpawn};

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::Missing;
-use cairn_store::id::SegmentId;
+use cairn_store::archive::history::CursorState;
+use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::meta::State;
 use cairn_store::plan::archive::lag::newest_archived;
 use cairn_store::plan::archive::{Rule, history, waits};
-use cairn_store::segment::Version;
+use cairn_store::segment::{Segment, Version};
 use futures::future::BoxFuture;
 
-use super::histories;
 use crate::cluster::planning::backlog;
 use crate::core::Core;
 
@@ -109,13 +109,13 @@ async fn has_reached(core: &Core, targets: &BTreeMap<SegmentId, Version>) -> boo
 async fn pending(core: &Core, state: State) -> BTreeSet<(SegmentId, Version)> {
     let me = core.me();
     let rule = Rule { me: Some(me), most: usize::MAX, ..core.global.archive_rule(&state, false) };
-    let writers = histories::writers(core, &state);
+    let writers = writers(core, &state);
     let has_other_uploader = writers.iter().any(|node| *node != me);
     let scan = move || {
         if has_other_uploader {
             let objects = backlog(&state, &rule).steps.into_iter().map(|step| (step.segment, step.version));
             let histories = state.segments.values().filter(|segment| {
-                histories::awaits_upload(&state, segment, &rule)
+                awaits_upload(&state, segment, &rule)
                     && history::uploader(segment, |node| writers.contains(&node)) == Some(me)
             });
             return objects.chain(histories.map(|segment| (segment.id, segment.head))).collect();
@@ -128,4 +128,16 @@ async fn pending(core: &Core, state: State) -> BTreeSet<(SegmentId, Version)> {
         waiting.map(|(segment, version)| (segment.id, version)).collect()
     };
     core.env.blocking(scan).await.unwrap_or_default()
+}
+
+/// Returns whether a history lacks the segment's newest version, and this cluster may still write it.
+pub(crate) fn awaits_upload(state: &State, segment: &Segment, rule: &Rule) -> bool {
+    history::is_behind(segment, state.archive(segment.id), rule)
+        && state.cursors.get(&segment.id).is_none_or(|cursor| cursor.state == CursorState::Writing)
+}
+
+/// Returns the members that can upload now.
+pub(crate) fn writers(core: &Core, state: &State) -> BTreeSet<NodeId> {
+    let can_write = |node: &NodeId| state.is_up(*node) && core.global.is_writable_by(state, *node);
+    state.members.keys().copied().filter(can_write).collect()
 }
