@@ -17,9 +17,7 @@ pub fn explain(name: &Name, error: Failed) -> Error {
         }
         Failed::Unreadable { key, flaw } if key.starts_with(ALIAS_FOLDER) => (
             if matches!(flaw, Flaw::Locked(_) | Flaw::Unencrypted) { Code::Denied } else { Code::Corrupt },
-            format!(
-                "check global.key; if {key} cannot be read any more, and no volume of that name has moved, delete it"
-            ),
+            format!("check global.key; if no key can open {key}, and no volume of that name has moved, delete it"),
         ),
         Failed::Unreadable { flaw: Flaw::Locked(_), .. } => {
             (Code::Denied, "set CAIRN_GLOBAL_KEY to the key file that has written it".into())

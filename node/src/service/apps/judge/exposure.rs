@@ -61,7 +61,7 @@ pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs)
     }
 }
 
-/// Returns the bounds of an application that was stopped. Its newest version has all changes, but may await its upload.
+/// Returns the bounds of an application that was stopped. They cover its saves, and no change that a last save has missed.
 fn after_stop(case: &Case<'_>, segment: &Segment) -> Exposure {
     let Judge { state, wall, .. } = *case.judge;
     let unarchived = match segment.versions.iter().rfind(|(version, _)| is_archived(state, segment, **version)) {
