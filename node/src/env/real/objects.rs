@@ -2,13 +2,15 @@
 //!
 //! - `options`: the URL and the environment variables;
 //! - `bucket`: writes over HTTP, and their verification;
-//! - `directory`, `threads`, `conditional`: a store in a directory, the threads that access it, and its locks;
+//! - `directory`, `threads`: a store in a directory, and the threads that access it;
+//! - `draft`, `conditional`: its temporary files, and its conditional writes;
 //! - `upload`: uploads in one request, in parts, or through a temporary file;
 //! - `error`: error messages.
 
 mod bucket;
 mod conditional;
 mod directory;
+mod draft;
 mod error;
 mod options;
 mod threads;

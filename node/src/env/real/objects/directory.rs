@@ -1,7 +1,7 @@
 //! A store in a directory, which the operator must create.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use object_store::path::Path as Key;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, Result};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use rustix::io::Errno;
-use uuid::Uuid;
 
-use super::conditional;
+use super::conditional::{self, LOCK_SUFFIX};
+use super::draft::{self, Draft};
 use super::error::{chain, describe};
 use super::threads::Threads;
 use crate::env::{ObjectError, Tag};
@@ -81,7 +81,7 @@ impl Directory {
             let created = tokio::task::spawn_blocking(move || create_by_rename(&path, &bytes)).await;
             created.map_err(|source| Error::JoinError { source })?.map_err(|error| match error.kind() {
                 ErrorKind::AlreadyExists => Error::AlreadyExists { path: key.to_string(), source: error.into() },
-                _ => Error::Generic { store: "LocalFileSystem", source: error.into() },
+                _ => local_error(error),
             })
         };
         self.threads.run(create).await
@@ -91,13 +91,13 @@ impl Directory {
     pub(super) async fn replace(&self, key: Key, tag: Option<Tag>, bytes: Bytes) -> Result<Option<Tag>> {
         if tag.is_none() {
             // This also creates the lock's directory, durably.
-            match self.create(conditional::lock_of(&key)?, Bytes::new()).await {
+            match self.create(Key::parse(format!("{key}{LOCK_SUFFIX}"))?, Bytes::new()).await {
                 Err(Error::AlreadyExists { .. }) => {}
                 created => created?,
             }
         }
-        let store = self.store.clone();
-        self.threads.run(async move { conditional::replace(&store, &key, tag, bytes).await }).await
+        let replace = conditional::replace(self.store.path_to_filesystem(&key)?, tag, bytes);
+        self.threads.run(async move { replace.await.map_err(local_error) }).await
     }
 
     /// Reads a range of an object. A read from its start bypasses the page cache, so that reading back an upload
@@ -126,14 +126,14 @@ fn delete_leftovers(folder: &Path, cutoff: SystemTime, depth: u32) {
             if !(is_old() && fs::remove_dir(&path).is_ok()) {
                 delete_leftovers(&path, cutoff, depth - 1);
             }
-        } else if entry.file_name().to_str().is_some_and(is_temporary) && is_old() {
+        } else if draft::target_of(&entry.file_name()).is_some() && is_old() {
             let _ = fs::remove_file(&path);
         }
     }
 }
 
-fn is_temporary(name: &str) -> bool {
-    name.split_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok())
+fn local_error(error: io::Error) -> Error {
+    Error::Generic { store: "LocalFileSystem", source: error.into() }
 }
 
 fn lacks_links(error: &Error) -> bool {
@@ -143,19 +143,7 @@ fn lacks_links(error: &Error) -> bool {
 
 /// Durably creates a file in an existing directory, without a hard link.
 fn create_by_rename(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // Listings omit names that end with `#` and a number.
-    let mut staged = path.as_os_str().to_owned();
-    staged.push(format!("#{}", Uuid::now_v7().as_u64_pair().1));
-    let staged = PathBuf::from(staged);
-    let mut file = File::create_new(&staged)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    // Some file systems cannot rename an open file.
-    drop(file);
-    if let Err(error) = written.and_then(|()| rename_unless_present(&staged, path)) {
-        let _ = fs::remove_file(&staged);
-        return Err(error);
-    }
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    Draft::create(path)?.publish(bytes, rename_unless_present)
 }
 
 fn rename_unless_present(from: &Path, to: &Path) -> io::Result<()> {
