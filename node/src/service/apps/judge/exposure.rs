@@ -61,7 +61,7 @@ pub(super) fn of(case: &Case<'_>, segment: &Segment, app: &App, proofs: &Proofs)
     }
 }
 
-/// Returns the bounds of an application that was stopped. They cover its saves, and no change that a last save has missed.
+/// Returns the bounds of an application that was stopped.
 fn after_stop(case: &Case<'_>, segment: &Segment) -> Exposure {
     let Judge { state, wall, .. } = *case.judge;
     let unarchived = match segment.versions.iter().rfind(|(version, _)| is_archived(state, segment, **version)) {
@@ -69,7 +69,10 @@ fn after_stop(case: &Case<'_>, segment: &Segment) -> Exposure {
         Some((_, record)) => between(record.created.0, wall.0),
         None => age_of_name(segment, state.time, wall),
     };
-    let is_known = !state.tiers.is_empty() && segment.head != Version::NONE;
+    // An agent that has died before its last save keeps the name, until a drain of its node ends that ownership.
+    let is_draining = |node| state.members.get(&node).is_some_and(|member| member.draining);
+    let is_released = segment.owner.is_none() && !case.recorded_nodes().any(is_draining);
+    let is_known = !state.tiers.is_empty() && segment.head != Version::NONE && is_released;
     Exposure { unarchived: is_known.then_some(unarchived), ..Exposure::default() }
 }
 

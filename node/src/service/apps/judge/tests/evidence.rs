@@ -91,14 +91,20 @@ fn stopped_application_shows_whether_its_last_save_is_archived() {
     scene.save(2, &[1, 2]);
     scene.agents.clear();
     scene.state.leases.clear();
+    scene.segment().owner = None;
     scene.record().is_stopped = true;
-    scene.record().agents.remove(&NodeId(2));
+    Arc::make_mut(scene.state.steering.entry(ID).or_default()).rules.maintenance = true;
     let millis = |scene: &Scene| Some(scene.after(0).active.into_values().next()?.exposure.unarchived?.as_millis());
     assert_eq!(millis(&scene), None);
     scene.archive(1);
     assert_eq!(millis(&scene), Some(300));
     scene.archive(2);
     assert_eq!(millis(&scene), Some(0));
+    scene.segment().owner = Some(NodeId(1));
+    assert_eq!(millis(&scene), None, "the agent has died before its last save");
+    scene.segment().owner = None;
+    Arc::make_mut(scene.state.members.get_mut(&NodeId(1)).unwrap()).draining = true;
+    assert_eq!(millis(&scene), None, "its node is drained");
 }
 
 #[test]
