@@ -8,15 +8,19 @@
 //! A missing object stands for the name itself. An alias counts only if both objects agree, so a new alias ends the
 //! former one, whichever cluster has written that.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use cairn_store::name::Name;
 use cairn_store::steering::Labels;
+use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::format::envelope::{FRAME_BYTES, open_small, seal_small, size_max};
+use crate::format::envelope::{FRAME_BYTES, open_small, seal_small, secret_of, size_max};
 use crate::format::flaw::Flaw;
-use crate::history::{History, escape};
+use crate::format::secrets::{Secret, SecretId};
+use crate::history::{History, escape, name_in};
 use crate::host::Tag;
 
 /// The directory of all aliases.
@@ -38,7 +42,8 @@ struct Stored {
     link: Link,
     /// `None` if the object is missing.
     tag: Option<Tag>,
-    has_former_secret: bool,
+    /// `None` if the object is missing or unencrypted.
+    secret: Option<SecretId>,
 }
 
 /// The writes that give a history its alias.
@@ -59,7 +64,8 @@ impl History {
             (self.read_link(&self.name, ALIAS).await?, Link { name: alias.clone(), labels }),
             (self.read_link(alias, TARGET).await?, Link { name: self.name.clone(), labels: Labels::new() }),
         ];
-        writes.retain(|(stored, wanted)| stored.link != *wanted || stored.has_former_secret);
+        let newest = self.secrets.writing().map(Secret::id);
+        writes.retain(|(stored, wanted)| stored.link != *wanted || (stored.tag.is_some() && stored.secret != newest));
         Ok((!writes.is_empty()).then_some(AliasChange(writes)))
     }
 
@@ -75,20 +81,44 @@ impl History {
         Ok(())
     }
 
+    /// Returns the secrets of this name's two objects, and of every `target` that names this history.
+    pub(crate) async fn alias_secrets(&self) -> Result<BTreeSet<SecretId>, Error> {
+        let mut secrets = BTreeSet::new();
+        let alias = self.read_link(&self.name, ALIAS).await?;
+        secrets.extend(alias.secret);
+        for name in [&self.name, &alias.link.name] {
+            secrets.extend(self.read_link(name, TARGET).await?.secret);
+        }
+        // The object of a former alias stays, and is read whenever that name is used again.
+        let mut entries = self.host.list(ALIAS_FOLDER, "");
+        while let Some(entry) = entries.try_next().await? {
+            let Some(name) = name_in(&entry.key).filter(|name| entry.key == key_of(name, TARGET)) else { continue };
+            match self.read_link(&name, TARGET).await {
+                Ok(stored) => secrets.extend(stored.secret.filter(|_| stored.link.name == self.name)),
+                // It may belong to a history with another key file.
+                Err(Error::Unreadable { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(secrets)
+    }
+
     async fn read_link(&self, name: &Name, kind: &str) -> Result<Stored, Error> {
-        let key = format!("{ALIAS_FOLDER}/{}/{kind}", escape(name));
+        let key = key_of(name, kind);
         let Some((object, tag)) = self.host.read_tagged(&key, size_max(FRAME_BYTES as u64)).await? else {
             let link = Link { name: name.clone(), labels: Labels::new() };
-            return Ok(Stored { key, link, tag: None, has_former_secret: false });
+            return Ok(Stored { key, link, tag: None, secret: None });
         };
         let decode =
             |content: Vec<u8>| serde_json::from_slice(&content).or(Err(Flaw::Damaged("its JSON is invalid")));
-        match open_small(&self.secrets, &key, &object).and_then(decode) {
-            Ok(link) => {
-                let has_former_secret = open_small(&self.secrets.newest(), &key, &object).is_err();
-                Ok(Stored { key, link, tag: Some(tag), has_former_secret })
-            }
+        let link = open_small(&self.secrets, &key, &object).and_then(decode);
+        match link.and_then(|link| Ok((link, secret_of(&self.secrets, &key, &object)?))) {
+            Ok((link, secret)) => Ok(Stored { key, link, tag: Some(tag), secret }),
             Err(flaw) => Err(Error::Unreadable { key, flaw }),
         }
     }
+}
+
+fn key_of(name: &Name, kind: &str) -> String {
+    format!("{ALIAS_FOLDER}/{}/{kind}", escape(name))
 }

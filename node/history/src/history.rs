@@ -68,14 +68,7 @@ impl History {
 
     /// Returns the names that have objects in a store.
     pub async fn names(host: &dyn Host) -> Result<BTreeSet<Name>, Error> {
-        let name_of = |key: &str| {
-            key.split('/')
-                .nth(1)
-                .filter(|_| !key.ends_with(PROBE) && !key.ends_with(".lock"))?
-                .replace('=', "/")
-                .parse::<Name>()
-                .ok()
-        };
+        let name_of = |key: &str| name_in(key).filter(|_| !key.ends_with(PROBE) && !key.ends_with(".lock"));
         host.list(FOLDER, "").try_filter_map(|entry| std::future::ready(Ok(name_of(&entry.key)))).try_collect().await
     }
 
@@ -229,4 +222,9 @@ impl History {
 /// Returns a name as one part of a key. No name has a `=`, so no name's directory is inside another's.
 pub(crate) fn escape(name: &Name) -> String {
     name.as_str().replace('/', "=")
+}
+
+/// Returns the name in the second part of a key.
+pub(crate) fn name_in(key: &str) -> Option<Name> {
+    key.split('/').nth(1)?.replace('=', "/").parse().ok()
 }

@@ -33,6 +33,10 @@ pub async fn verify(history: &History) -> Result<Verified, Error> {
     let mut verified = Verified::default();
     verified.read_objects(history, plan::live(&found.head, &listing)).await?;
     verified.check_paths(history).await?;
+    match history.alias_secrets().await {
+        Err(Error::Unreadable { key, flaw }) => verified.flaws.extend([(key, flaw)]),
+        secrets => verified.secrets.extend(secrets?),
+    }
     match rebuild_newest(history).await {
         Err(Error::Broken { version, .. }) => verified.lost.extend([version]),
         rebuilt => rebuilt?,

@@ -142,6 +142,11 @@ pub fn open_small(secrets: &Secrets, key: &str, object: &[u8]) -> Result<Vec<u8>
     envelope.open(&mut frame.to_vec(), true)
 }
 
+/// Returns the secret that has sealed an object, or `None` for an unencrypted one.
+pub(crate) fn secret_of(secrets: &Secrets, key: &str, object: &[u8]) -> Result<Option<SecretId>, Flaw> {
+    Ok(Envelope::of_header(secrets, key, object.get(..HEADER_BYTES).ok_or(Flaw::Missing)?)?.secret)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

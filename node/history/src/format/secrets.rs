@@ -52,11 +52,6 @@ impl Secrets {
         self.0.first()
     }
 
-    /// Returns only the secret that encrypts new objects.
-    pub(crate) fn newest(&self) -> Self {
-        Self(self.writing().cloned().into_iter().collect())
-    }
-
     pub(super) fn find(&self, id: SecretId) -> Option<&Secret> {
         self.0.iter().find(|secret| secret.id() == id)
     }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use cairn_store::steering::Labels;
+use cairn_store::steering::{Labels, Retention};
 use futures::executor::block_on;
 
-use super::machine::history;
+use super::machine::{Machine, history};
 use super::memory::Memory;
-use crate::{Error, History};
+use crate::format::secrets::Secret;
+use crate::{Error, History, verify};
 
 fn named(store: &Memory, secrets: &[u8], name: &str) -> History {
     History::new(Arc::new(store.clone()), history(store, secrets).secrets, &name.parse().unwrap())
@@ -62,4 +63,16 @@ fn alias_is_written_again_with_a_new_secret_and_is_never_ignored_without_its_sec
     assert!(matches!(block_on(named(&store, &[2], "b").resolve()), Err(Error::Unreadable { .. })));
     assert!(set(&named(&store, &[2, 1], "a"), "b").unwrap());
     assert_eq!(targets(&store, &[2]), "- a c");
+}
+
+#[test]
+fn verification_lists_the_secret_of_an_alias_and_reports_its_lack() {
+    let machine = Machine::new(1024, Retention::default());
+    set(&named(&machine.store, &[2], "team/app"), "b").unwrap();
+    let verified = |secrets| block_on(verify(&history(&machine.store, secrets))).unwrap();
+    assert_eq!(verified(&[1, 2]).secrets, [1, 2].map(|byte| Secret([byte; 32]).id()).into());
+    assert_eq!(Vec::from_iter(verified(&[1]).flaws.into_keys()), ["aliases/team=app/alias"]);
+
+    set(&named(&machine.store, &[1, 2], "team/app"), "c").unwrap();
+    assert_eq!(verified(&[1, 2]).secrets.len(), 2, "the former alias still needs its secret");
 }
