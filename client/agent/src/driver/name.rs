@@ -212,8 +212,9 @@ fn make_way<H: Host>(agent: &Agent<'_, H>, here: Here, known: &Standing) -> Resu
     };
     if let Some(aside) = moved {
         let (path, aside) = (agent.config.settings.state.display(), aside.display());
-        let message =
-            format!("the state at {path} has been superseded, and may have unsaved changes: moved it to {aside}");
+        let message = format!(
+            "the state at {path} does not continue the newest version, and may have unsaved changes: moved it to {aside}"
+        );
         agent.say(Topic::Replaced, None, known.head, message);
     }
     // The command must not replay a log onto another version.

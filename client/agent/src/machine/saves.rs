@@ -37,6 +37,8 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 const TIDY_BACKOFF: Backoff = Backoff::constant(RETRY_MAX);
 /// The reason why a state with a side file never counts as saved.
 pub(super) const SIDE_FILE: &str = "the command writes to a file beside it; give --state their directory";
+/// The reason why the last state of a command is unsaved if its path is missing.
+pub(super) const GONE: &str = "it is gone";
 
 /// The reason for a save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

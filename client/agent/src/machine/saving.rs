@@ -15,7 +15,7 @@ use super::action::{Action, Exit, Topic};
 use super::context::{Context, QUIET_AFTER_ABORT, QUIET_AFTER_EXIT};
 use super::event::{Event, Order, OtherWriter, Task};
 use super::own::Own;
-use super::saves::{Goal, SIDE_FILE, SaveProgress};
+use super::saves::{GONE, Goal, SIDE_FILE, SaveProgress};
 use super::settings::Capture;
 use super::transition::{Departure, LastSave, Next, Transition};
 
@@ -238,11 +238,13 @@ impl Saving {
             self.own.saves.ack = None;
             return Next::Enter(Transition::Running(self.own));
         }
-        let first = if has_writer { "end that process before the lease expires; the state" } else { "it" };
-        let hint = format!(
-            "{first} is at {}; start an agent on this machine to continue from it",
-            context.settings.state.display()
-        );
+        let path = context.settings.state.display();
+        let hint = if why == GONE {
+            format!("check that {path} is mounted; the next start otherwise loads the newest version")
+        } else {
+            let first = if has_writer { "end that process before the lease expires; the state" } else { "it" };
+            format!("{first} is at {path}; start an agent on this machine to continue from it")
+        };
         let exit = match self.exit {
             Exit::Done | Exit::NodeReplaced => Exit::Failed { code: 1, message: unsaved, hint },
             Exit::Failed { code, message, .. } => {

@@ -37,10 +37,10 @@ impl Running {
                 self.exhausted = Some(ended);
                 Restart { pause: self.backoff.next_delay(), from: From::Here }
             }
-            None => return self.exit_after(context, ended),
+            None => return self.exit_after(context, ended, up.health.failed()),
         };
         if self.exhausted.is_none() {
-            let (how, pause) = (ended.describe(), humantime::format_duration(restart.pause));
+            let (how, pause) = (describe(ended, up.health.failed()), humantime::format_duration(restart.pause));
             context.say(
                 Topic::Restarting,
                 self.own.saves.version,
@@ -57,12 +57,13 @@ impl Running {
     pub(super) fn leave_to_standbys(self, context: &mut Context<'_>, ended: Ended) -> Next<Self> {
         context.memory.set_given_up(self.own.epoch);
         context.write();
-        self.exit_after(context, ended)
+        self.exit_after(context, ended, true)
     }
 
     /// Gives up after the last restart.
-    fn exit_after(self, context: &mut Context<'_>, ended: Ended) -> Next<Self> {
-        let (how, code) = (ended.describe(), context.settings.failure_code.unwrap_or(ended.exit_code()));
+    fn exit_after(self, context: &mut Context<'_>, ended: Ended, was_unhealthy: bool) -> Next<Self> {
+        let how = describe(ended, was_unhealthy);
+        let code = context.settings.failure_code.unwrap_or(ended.exit_code());
         context.say(
             Topic::Ended,
             self.own.saves.version,
@@ -76,4 +77,10 @@ impl Running {
     pub(super) fn give_up(self, code: u8, why: &str) -> Next<Self> {
         Next::save(self.own, LastSave::GiveUp(failed(code, format!("the command failed: {why}"))))
     }
+}
+
+/// Describes the end of a run. The signal or the code alone would hide that the agent has stopped the command.
+fn describe(ended: Ended, was_unhealthy: bool) -> String {
+    let cause = if was_unhealthy { "was stopped for failed health checks, and " } else { "" };
+    format!("{cause}{}", ended.describe())
 }

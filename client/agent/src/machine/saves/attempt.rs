@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::segment::Version;
 
-use super::{Goal, SaveProgress, SaveStep, Saves};
+use super::{GONE, Goal, SaveProgress, SaveStep, Saves};
 use crate::machine::action::{Action, Topic};
 use crate::machine::capture::{self, Failed, Method};
 use crate::machine::context::Context;
@@ -112,7 +112,7 @@ impl Saves {
         }
         if !goal.is_live() {
             // The application has exited and will not recreate the state.
-            return SaveProgress::Held("it is gone".into());
+            return SaveProgress::Held(GONE.into());
         }
         SaveProgress::Failed(FileFault::other(format!("{} is gone", context.settings.state.display())).into())
     }
