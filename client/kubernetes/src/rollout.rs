@@ -50,13 +50,20 @@ impl Hold {
 
     /// Waits for the budgets, and deletes the file.
     pub(super) async fn settle(&self, kube: &Kubernetes, own: &ObjectRef) -> io::Result<()> {
+        self.wait(|| awaited_budget(kube, own), |event| kube.on_pod(own, event)).await
+    }
+
+    async fn wait<F>(&self, awaited_budget: impl Fn() -> F, report: impl Fn(Event)) -> io::Result<()>
+    where
+        F: Future<Output = Result<Option<String>, Error>>,
+    {
         let allowed = async {
             loop {
-                match awaited_budget(kube, own).await {
+                match awaited_budget().await {
                     Ok(None) => return,
                     Ok(Some(budget)) => {
                         let message = format!("{}, for at most ten minutes", waits_for(&budget));
-                        kube.on_pod(own, Event::warning("UpgradeWaits", message));
+                        report(Event::warning("UpgradeWaits", message));
                         // The file only has to exist.
                         let _ = fs::write(&self.0, budget);
                     }
@@ -136,6 +143,18 @@ mod tests {
             serde_json::from_value(pod).unwrap()
         };
         text.split(' ').enumerate().map(pod).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn exhausted_budget_holds_the_driver_for_ten_minutes() {
+        let dir = tempfile::tempdir().unwrap();
+        let hold = Hold::new(dir.path());
+        hold.begin().unwrap();
+        let mut waited = std::pin::pin!(hold.wait(|| async { Ok(Some("shop/db".into())) }, drop));
+        assert!(timeout(Duration::from_secs(599), &mut waited).await.is_err());
+        assert_eq!(hold.reason(), Some(waits_for("shop/db")));
+        timeout(Duration::from_secs(2), waited).await.unwrap().unwrap();
+        assert_eq!(hold.reason(), None);
     }
 
     #[test]
