@@ -42,6 +42,9 @@ lose_cluster() {
 
 unarchived_ms() { cairn apps | jq -e --arg name "$1" '.apps[] | select(.name == $name).unarchived_ms'; }
 
+# Runs a program outside Kubernetes, with the bucket's credentials.
+outside() { lab client env AWS_ACCESS_KEY_ID=lab AWS_SECRET_ACCESS_KEY=dummy "CAIRN_GLOBAL_KEY=$bucket/key" "$@"; }
+
 case_backup_follows_its_volume() {
     local volume name earlier HOSTS=("${HOSTS[@]}")
     use_bucket
@@ -88,8 +91,7 @@ case_backup_follows_its_volume() {
     claim db db
     app db db
     expect_note db newest
-    quietly lab client env AWS_ACCESS_KEY_ID=lab AWS_SECRET_ACCESS_KEY=dummy "CAIRN_GLOBAL_KEY=$bucket/key" \
-        "$programs/cairn" load "$earlier" --from "$BUCKET_URL" --out "$bucket/earlier"
+    quietly outside "$programs/cairn" load "$earlier" --from "$BUCKET_URL" --out "$bucket/earlier"
     expect "the earlier history" "$(cat "$bucket/earlier/note")" earlier
 }
 
@@ -132,6 +134,34 @@ case_claims_that_continue_a_volume() {
     quietly cairn rollback "$name" --version "$version"
     app db db
     expect_note db precious
+}
+
+case_backup_that_is_taken_over_or_behind() {
+    local name=kubernetes/shop/db HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    mkdir "$bucket/files"
+    echo foreign > "$bucket/files/note"
+    chmod -R a+rwX "$bucket/files"
+    # Another cluster has just saved the claim's name.
+    quietly outside sh -ec '
+        "$0/cairnd" dev --nodes 1 --storage-nodes 0 --dir "$1/other" \
+            --set "global.url=$2" --set global.layout=history --set "global.key=$1/key" &
+        trap "kill $!; wait" EXIT
+        "$0/cairn" --timeout 60s save "$3" "$1/files" --replicas 0 --ack global' "$programs" "$bucket" "$BUCKET_URL" $name
+    start_app db 1 'restore: auto, every: 1s'
+    await_claim_event db BackupTakenOver 'may still run'
+    expect_note db foreign
+
+    await_upload db
+    stop_bucket
+    write_note db late
+    stop_app db
+    await "the bucket is behind" exceeds 0 unarchived_ms $name
+    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 1)"
+    await_claim_event db NotBackedUp "the bucket lacks version $(eventually segment $name .head) "
+    start_bucket
+    await "the last save is uploaded" prints 0 unarchived_ms $name
 }
 
 case_temporary_claim_leaves_no_data() {
