@@ -139,7 +139,7 @@ impl Judge<'_> {
                 app.exposure = exposure::of(&case, segment, &app, &proofs);
                 all.proofs.insert(segment.id, proofs);
             }
-            app.alarms = case.alarms(&app, gaps);
+            app.alarms = case.alarms(&app, gaps, before.active.get(*name));
             app.warnings = warnings::of(&case, &app, gaps);
             all.active.insert(app.name.clone(), app);
         }
@@ -373,14 +373,15 @@ impl Case<'_> {
         }
     }
 
-    fn alarms(&self, app: &App, gaps: Gaps) -> Vec<Alarm> {
+    fn alarms(&self, app: &App, gaps: Gaps, before: Option<&App>) -> Vec<Alarm> {
+        let stands = |kind| before.is_some_and(|app| app.alarms.iter().any(|alarm| alarm.kind == kind));
         let lasted = |since: Option<Duration>| self.judge.now.saturating_sub(since.unwrap_or(self.judge.now));
         let is_in_use =
             app.state != AppState::Stopped || !self.agents.is_empty() || self.expected_standby().is_some();
         let message = |kind| match kind {
             AlarmKind::RunsNowhere | AlarmKind::NoStandby if !self.judge.has_quorum => None,
             AlarmKind::Unplaceable | AlarmKind::LongMaintenance if !is_in_use => None,
-            AlarmKind::RunsNowhere => self.runs_nowhere(app, lasted(gaps.command)),
+            AlarmKind::RunsNowhere => self.runs_nowhere(app, lasted(gaps.command), stands(kind)),
             AlarmKind::NotSaved => self.not_saved(app),
             AlarmKind::FellBack => self.fell_back(),
             AlarmKind::NoStandby => self.no_standby(lasted(gaps.standby)),
@@ -390,14 +391,16 @@ impl Case<'_> {
         AlarmKind::ALL.into_iter().filter_map(|kind| Some(Alarm { kind, message: message(kind)? })).collect()
     }
 
-    fn runs_nowhere(&self, app: &App, gap: Duration) -> Option<String> {
+    fn runs_nowhere(&self, app: &App, gap: Duration, stands: bool) -> Option<String> {
         // An agent of 0.2.0 reports neither its health nor the end of the failures.
         let is_unreported = app.state == AppState::Unknown || (app.state == AppState::Running && app.since.is_none());
         // A new owner's status also arrives a moment after its claim.
         let failing = self.record.and_then(|record| record.failing.as_ref());
         let has_just_failed = failing.is_some_and(|failing| self.judge.state.time < failing.last.after(FAILING_MAX));
         let may_be_well = is_unreported && !has_just_failed;
-        let keeps_failing = app.failing_for >= Some(FAILING_MAX) && !app.is_healthy() && !may_be_well;
+        // The next start of a command that has just failed does not end the alarm.
+        let is_failing = app.failing_for >= Some(FAILING_MAX) || (stands && has_just_failed);
+        let keeps_failing = is_failing && !app.is_healthy() && !may_be_well;
         let has_candidate = self.agents.iter().any(|agent| self.is_eligible(agent.node));
         let why = match app.state {
             AppState::Down if gap >= ABSENCE_MAX && !has_candidate => match app.failing_for {

@@ -207,6 +207,22 @@ fn command_that_keeps_failing_runs_nowhere_until_it_is_healthy() {
 }
 
 #[test]
+fn alarm_about_a_failed_command_outlasts_its_next_start() {
+    let mut scene = Scene::new();
+    let failing =
+        Failing { span: Duration::ZERO, last: LOG_TIME, head: Version(1), nodes: [].into(), has_fallen_back: false };
+    scene.record().failing = Some(failing.clone());
+    scene.check(0, Running, &[]);
+    let mut abandoned = Scene::without_owner();
+    abandoned.agents.clear();
+    abandoned.record().failing = Some(failing);
+    let alarmed = abandoned.after(5);
+    assert_eq!(reasons(&scene.assess(6, &alarmed), true), ["s1 runs nowhere: its command keeps failing"]);
+    scene.activity(1).health = Some(Check::Passing);
+    assert_eq!(reasons(&scene.assess(6, &alarmed), true), [""; 0]);
+}
+
+#[test]
 fn owner_needs_no_lease() {
     let mut scene = Scene::new();
     scene.state.leases.clear();
