@@ -161,7 +161,7 @@ impl Inspector {
     }
 }
 
-/// Runs `cairn outline`, which prints the [`Outline`] of a project.
+/// Runs `cairn outline`, which prints the outline of a project.
 pub async fn print_outline(dir: &Path, output: &Output) -> Result<u8, Report> {
     let project = Project::read(dir).await?;
     let [pulled, built] = project.images().map(|names| names.into_iter().map(Into::into).collect());
