@@ -12,6 +12,9 @@ pub enum Error {
     /// A request to the store failed. A write may still take effect, and the operation can be repeated.
     #[error("{0}")]
     Store(String),
+    /// The store has refused a request with these credentials.
+    #[error("{0}")]
+    Denied(String),
     /// The local bytes of a version cannot be read or encoded.
     #[error("local error: {0}")]
     Local(#[from] io::Error),

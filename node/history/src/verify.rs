@@ -25,6 +25,8 @@ pub struct Verified {
     pub flaws: BTreeMap<String, Flaw>,
     /// The kept versions that cannot be restored.
     pub lost: BTreeSet<Version>,
+    /// Whether the credentials do not reach the aliases, so that `secrets` may lack theirs.
+    pub are_aliases_denied: bool,
 }
 
 /// Reads every object of a history. It writes nothing, and the writer may continue meanwhile.
@@ -35,6 +37,8 @@ pub async fn verify(history: &History) -> Result<Verified, Error> {
     verified.check_paths(history).await?;
     match history.alias_secrets().await {
         Err(Error::Unreadable { key, flaw }) => verified.flaws.extend([(key, flaw)]),
+        // Credentials may be limited to one history, and only Kubernetes volumes have aliases.
+        Err(Error::Denied(_)) => verified.are_aliases_denied = true,
         secrets => verified.secrets.extend(secrets?),
     }
     match rebuild_newest(history).await {

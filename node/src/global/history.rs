@@ -32,7 +32,8 @@ pub struct HistoryHost {
 
 impl From<ObjectError> for Error {
     fn from(error: ObjectError) -> Self {
-        Self::Store(error.to_string())
+        let text = error.to_string();
+        if matches!(error, ObjectError::Denied(_)) { Self::Denied(text) } else { Self::Store(text) }
     }
 }
 

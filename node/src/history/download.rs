@@ -168,7 +168,7 @@ async fn next_block(node: &Histories, restore: &mut Restore) -> Result<Option<Ve
     let mut backoff = BLOCK_BACKOFF;
     for _ in 1..BLOCK_ATTEMPTS {
         match restore.next_block().await {
-            Err(Failed::Store(_)) => node.env.clock.sleep(backoff.next_delay()).await,
+            Err(Failed::Store(_) | Failed::Denied(_)) => node.env.clock.sleep(backoff.next_delay()).await,
             read => return read,
         }
     }

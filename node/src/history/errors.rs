@@ -9,7 +9,7 @@ use cairn_store::name::Name;
 pub fn explain(name: &Name, error: Failed) -> Error {
     let message = format!("cannot use the history of {name}: {error}");
     let (code, hint) = match error {
-        Failed::Store(_) => {
+        Failed::Store(_) | Failed::Denied(_) => {
             return Error::unavailable(message).hint("check the URL, the credentials and the network");
         }
         Failed::Local(_) | Failed::Superseded(_) | Failed::Taken | Failed::NotNext(..) => {

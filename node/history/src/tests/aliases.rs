@@ -76,3 +76,11 @@ fn verification_lists_the_secret_of_an_alias_and_reports_its_lack() {
     set(&named(&machine.store, &[1, 2], "team/app"), "c").unwrap();
     assert_eq!(verified(&[1, 2]).secrets.len(), 2, "the former alias still needs its secret");
 }
+
+#[test]
+fn verification_passes_with_credentials_that_do_not_reach_the_aliases() {
+    let machine = Machine::new(1024, Retention::default());
+    machine.store.shelf().denied = Some("aliases/");
+    let verified = block_on(verify(&history(&machine.store, &[1]))).unwrap();
+    assert!(verified.are_aliases_denied && verified.flaws.is_empty() && verified.lost.is_empty(), "{verified:?}");
+}

@@ -31,6 +31,8 @@ pub(super) struct Shelf {
     pub(super) requests: usize,
     /// Number of requests after which none arrives, as if the writer were killed.
     pub(super) requests_left: Option<usize>,
+    /// The start of the keys whose tagged reads are refused.
+    pub(super) denied: Option<&'static str>,
     late: Vec<Write>,
 }
 
@@ -111,6 +113,9 @@ impl Memory {
 impl Host for Memory {
     async fn read_tagged(&self, key: &str, _: u64) -> Result<Option<(Bytes, Tag)>, Error> {
         self.arrive().await?;
+        if self.shelf().denied.is_some_and(|start| key.starts_with(start)) {
+            return Err(Error::Denied("403".into()));
+        }
         Ok(self.shelf().objects.get(key).map(|(bytes, _)| (bytes.clone(), tag_of(bytes))))
     }
 

@@ -11,7 +11,7 @@ use cairn_client_protocol::api::steer::ShownSafetyPin;
 use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
 use cairn_node::env::ObjectError;
 use cairn_node::history::explain;
-use cairn_node_history::{Error, History, Repaired, Verified, repair_head};
+use cairn_node_history::{ALIAS_FOLDER, Error, History, Repaired, Verified, repair_head};
 use cairn_store::archive::key::MARK;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
@@ -97,7 +97,15 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: F
             ));
         }
         match verify_with_progress(&history, &name, format).await {
-            Ok(verified) => histories.push(view_of(name, verified)),
+            Ok(verified) => {
+                if verified.are_aliases_denied {
+                    output::note(&format!(
+                        "warning: the credentials do not reach {ALIAS_FOLDER}/; if {name} is a Kubernetes volume that \
+                         has moved, it may need further keys"
+                    ));
+                }
+                histories.push(view_of(name, verified));
+            }
             Err(Error::NoVersion) if is_all => {}
             // One unreadable head must not hide the other names.
             Err(Error::Unreadable { key, flaw }) => {

@@ -55,7 +55,9 @@ pub(super) async fn check_parts(
     let history = |name: &Name| History::new(host.clone(), secrets.clone(), name);
     let (version, start) = match read_start(&history(name), which).await {
         Ok(read) => read,
-        Err(error @ (Failed::Store(_) | Failed::Superseded(_))) => return Err(explain(name, error)),
+        Err(error @ (Failed::Store(_) | Failed::Denied(_) | Failed::Superseded(_))) => {
+            return Err(explain(name, error));
+        }
         // The rollback fails for the same reason, and reports it.
         Err(_) => return Ok(()),
     };
