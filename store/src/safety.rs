@@ -25,6 +25,8 @@ pub(crate) const BACKUP_LABEL: &str = "safety-pin";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
+    /// The next version comes from the files of a crash, in which an edit cannot be detected.
+    Crashed,
     /// The next version has lost over half of the files or bytes.
     Shrunk,
     /// The next version comes from files that may not descend from this one.
@@ -39,12 +41,13 @@ pub enum Cause {
 
 impl Cause {
     /// All causes.
-    pub const ALL: [Self; 5] =
-        [Self::Shrunk, Self::UnknownDescent, Self::Changed, Self::RolledBack, Self::GivenFiles];
+    pub const ALL: [Self; 6] =
+        [Self::Crashed, Self::Shrunk, Self::UnknownDescent, Self::Changed, Self::RolledBack, Self::GivenFiles];
 
     /// Returns the word in JSON and in the keys of a history.
     pub fn as_str(self) -> &'static str {
         match self {
+            Self::Crashed => "crashed",
             Self::Shrunk => "shrunk",
             Self::UnknownDescent => "unknown_descent",
             Self::Changed => "changed",
@@ -99,18 +102,46 @@ impl SafetyPin {
 
 /// Chooses the pin that ends because there are more than [`SAFETY_PINS_MAX`]. `pins` ascend, and the last one is new.
 ///
-/// A pin for shrinking goes first, so it displaces no other kind. If a state has shrunk in consecutive versions, the
+/// A pin for shrinking goes before those for edits and rollbacks. If a state has shrunk in consecutive versions, the
 /// first of those is the most complete, and the others go before it. Next is the smallest earlier version, so that a
 /// journal which comes and goes cannot displace the pin for a real loss.
+///
+/// Crashes are as ordinary as shrinking, so the more frequent of those two kinds loses a pin.
 pub fn displaced(
     pins: &[(Version, Cause)],
     is_held: impl Fn(Version) -> bool,
     size_of: impl Fn(Version) -> u64,
 ) -> Option<Version> {
     let new = pins.last()?.0;
-    let shrunk = || pins.iter().filter(|(_, cause)| *cause == Cause::Shrunk).map(|(version, _)| *version);
+    let caused_by = |wanted| pins.iter().filter(move |(_, cause)| *cause == wanted).map(|(version, _)| *version);
+    let shrunk = || caused_by(Cause::Shrunk);
+    let crashes = || caused_by(Cause::Crashed);
+    let earlier_crash =
+        || crashes().find(|version| *version != new).filter(|_| crashes().count() >= shrunk().count());
     let continued = shrunk().find(|version| shrunk().any(|earlier| earlier.next() == *version));
     let smallest = || shrunk().min_by_key(|version| (*version == new, size_of(*version)));
     let oldest = || pins.iter().map(|(version, _)| *version).find(|version| !is_held(*version));
-    continued.or_else(smallest).or_else(oldest).filter(|_| pins.len() > SAFETY_PINS_MAX)
+    continued.or_else(earlier_crash).or_else(smallest).or_else(oldest).filter(|_| pins.len() > SAFETY_PINS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Cause::{Crashed, RolledBack, Shrunk};
+    use super::*;
+
+    #[test]
+    fn more_frequent_of_crashes_and_shrinking_loses_a_pin_before_any_rollback() {
+        for (last_three, expected) in [
+            ([Shrunk, Crashed, Crashed], 60),
+            ([Crashed, Shrunk, Shrunk], 60),
+            ([Crashed, RolledBack, Shrunk], 50),
+            ([Shrunk, RolledBack, Crashed], 50),
+            ([RolledBack, Crashed, RolledBack], 60),
+            ([RolledBack, RolledBack, Crashed], 10),
+        ] {
+            let causes = [RolledBack; 4].into_iter().chain(last_three);
+            let pins: Vec<_> = (10..).step_by(10).map(Version).zip(causes).collect();
+            assert_eq!(displaced(&pins, |_| false, |_| 0), Some(Version(expected)), "{last_three:?}");
+        }
+    }
 }

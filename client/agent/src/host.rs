@@ -211,12 +211,6 @@ pub trait StateFiles {
     /// Returns whether the state has changes beside its path, which its digest does not cover.
     fn has_log(&self) -> bool;
 
-    /// Returns whether a backup seems to have been copied into the state after the former agent's last mark. Always false
-    /// once this agent has started a command.
-    async fn seems_restored(&self) -> bool {
-        false
-    }
-
     /// Returns the state's fingerprint, or `None` if the path does not exist.
     async fn print(&self) -> Option<Print>;
 

@@ -1,7 +1,6 @@
 //! The state path and the mark next to it.
 
 mod fingerprint;
-mod restored;
 mod selected;
 
 use std::fs::{self, Metadata, OpenOptions};
@@ -31,7 +30,6 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
 use super::anchor::Anchor;
-use restored::FormerMark;
 
 /// The fingerprint of a state that cannot be read. Its save will report the error.
 pub(crate) const UNREADABLE: Print = Print { file: 0, content: 0, sure: false };
@@ -45,7 +43,6 @@ pub struct StatePath {
     /// The entries of a directory that belong to the state.
     selection: Selection,
     anchor: Anchor,
-    former_mark: FormerMark,
 }
 
 impl StatePath {
@@ -110,8 +107,7 @@ impl StatePath {
     }
 
     fn new(path: PathBuf, is_folder: bool) -> Self {
-        let former_mark = FormerMark::of(&path);
-        Self { path, is_folder, selection: Selection::default(), anchor: Anchor::default(), former_mark }
+        Self { path, is_folder, selection: Selection::default(), anchor: Anchor::default() }
     }
 
     /// Creates the missing directory, if the path was given with a trailing slash.
@@ -235,17 +231,6 @@ impl StatePath {
     pub async fn is_as_loaded(&self) -> bool {
         let path = self.path.clone();
         tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
-    }
-
-    /// Returns whether the files seem to have been [`restored`] before the first command's start.
-    pub(crate) async fn seems_restored(&self) -> bool {
-        let Self { path, selection, former_mark, .. } = self.clone();
-        tokio::task::spawn_blocking(move || former_mark.seems_restored(&path, &selection)).await.unwrap_or(true)
-    }
-
-    /// Records that a command starts on the files.
-    pub(crate) fn set_used(&self) {
-        self.former_mark.forget();
     }
 
     /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.

@@ -19,6 +19,7 @@ impl SafetyPin {
 
     pub(crate) fn text(&self) -> String {
         let why = match Cause::ALL.into_iter().find(|cause| cause.as_str() == self.cause) {
+            Some(Cause::Crashed) => "the last save before a crash",
             Some(Cause::Shrunk) => "the state shrank",
             Some(Cause::UnknownDescent) => "unknown descent",
             Some(Cause::Changed) => "files were changed",

@@ -34,7 +34,7 @@ enum Change {
     Restore,
     /// The same, with a mark as release 0.4.0 writes it.
     RestoreWithOldMark,
-    /// The state of that backup, beside the mark of a clean stop.
+    /// The state of that backup, beside the current mark.
     RestoreState,
     /// Those of any earlier backup of any machine.
     CopyAny,
@@ -88,7 +88,7 @@ impl<'a> Hands<'a> {
         tracing::info!(machine = site.machine.name, ?change, ?node_change, "the operator changes a machine");
         // The other members have to remove a wiped one.
         let needs_others = node_change == NodeChange::Wipe && site.session.get().is_none();
-        if matches!(change, Change::RestoreState) {
+        if matches!(change, Change::RestoreState) && self.rng.below(2) == 0 {
             self.shut_down().await?;
         } else if needs_others || self.rng.below(4) > 0 {
             crash(&site).await;
@@ -116,7 +116,7 @@ impl<'a> Hands<'a> {
         use Change::{BringForeign, CopyAny, Restore, RestoreState, RestoreWithOldMark, WipeMark, WipeState};
         let rng = &self.rng;
         // The check of fsyncs allows no start on stale files.
-        if !site.has_sync() && rng.below(10) == 0 {
+        if !site.has_sync() && rng.below(6) == 0 {
             return (RestoreState, NodeChange::None);
         }
         let all = [Change::None, Change::None, Restore, Restore, Restore, CopyAny, WipeState, WipeMark, BringForeign];
@@ -140,7 +140,6 @@ impl<'a> Hands<'a> {
                 Some(with_ancestry(last, None))
             }
             Change::RestoreState => {
-                own.mark.as_ref()?.left?;
                 allow_older_start(site);
                 Some(Backup { state: last.state, ..own })
             }

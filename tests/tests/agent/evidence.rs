@@ -112,45 +112,22 @@ fn disk_that_is_restored_from_a_backup_gets_the_newest_version() {
 }
 
 #[test]
-fn backup_that_is_copied_over_the_files_of_a_crash_gives_the_newest_version_a_safety_pin() {
-    let cluster = Cluster::start(2, 0);
-    let (machine, backup) = (Machine::with_data(&cluster, "h1", "yesterday"), cluster.scratch().join("backup"));
-    copy(&machine.state, &backup);
-    let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
-    machine.save(&mut agent, "today");
-    machine.write("unsaved");
-    crash(agent);
-    let mut agent = machine.run(&cluster, "n1", &[], "unsaved");
-    machine.save(&mut agent, "newest");
-    crash(agent);
-    assert_eq!(pins(&cluster), []);
-
-    let newest = cluster.show("n1", "app")["head"].as_u64().unwrap();
-    copy(&backup.join("data"), &machine.state.join("data"));
-    let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
-    machine.save(&mut agent, "continued");
-    assert_eq!(pins(&cluster), [(newest, "unknown_descent".into())]);
-}
-
-#[test]
-fn plain_copy_over_the_files_of_a_crash_gives_the_newest_version_a_safety_pin_and_a_warning() {
+fn plain_copy_over_the_files_of_a_crash_gives_the_newest_version_a_safety_pin() {
     let cluster = Cluster::start(2, 0);
     let machine = Machine::with_data(&cluster, "h1", "yesterday");
-    let write_the_rest = || ["a", "b", "c"].map(|name| fs::write(machine.state.join(name), name).unwrap());
-    write_the_rest();
     let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
     machine.save(&mut agent, "today");
     crash(agent);
     let newest = cluster.show("n1", "app")["head"].as_u64().unwrap();
 
     machine.write("yesterday");
-    write_the_rest();
-    let mut agent = Agent::start(machine.command(&cluster, "n1", &[]));
-    let undo = format!("cairn rollback app --version {newest}");
-    while !agent.until("waiting")["message"].as_str().unwrap().contains(&undo) {}
-    agent.until("started");
+    crash(machine.run(&cluster, "n1", &[], "yesterday"));
+    let mut agent = machine.run(&cluster, "n1", &[], "yesterday");
     machine.save(&mut agent, "continued");
-    assert_eq!(pins(&cluster), [(newest, "unknown_descent".into())]);
+    stop(agent).expect(0);
+    let mut agent = machine.run(&cluster, "n1", &[], "continued");
+    machine.save(&mut agent, "after a stop");
+    assert_eq!(pins(&cluster), [(newest, "crashed".into())]);
 }
 
 #[test]

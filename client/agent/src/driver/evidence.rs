@@ -2,7 +2,6 @@
 
 use cairn_client_requests::standby::Standby;
 use cairn_store::branch::BranchLabel;
-use cairn_store::safety::Cause;
 
 use super::agent::Agent;
 use crate::host::Host;
@@ -41,18 +40,7 @@ pub(super) async fn examine<H: Host>(
             host.say(Note { topic: Topic::Waiting, epoch: None, version: None, text, once: true });
         }
     }
-    let here = decide(&facts);
-    if let (Here::Ours { safeguard: Some(Cause::UnknownDescent), .. }, Some(head)) = (&here, facts.head)
-        && files.is_some_and(|files| files.seems_restored)
-    {
-        let (state, name, version) = (agent.config.settings.state.display(), agent.name(), head.version);
-        let text = format!(
-            "warning: {state} may have been replaced after a crash; `cairn rollback {name} --version {version}` returns to \
-             the last save"
-        );
-        host.say(Note { topic: Topic::Waiting, epoch: None, version: None, text, once: true });
-    }
-    (here, files.map(|files| files.print))
+    (decide(&facts), files.map(|files| files.print))
 }
 
 /// Returns the newest version, as of the last look at the name or the last load.
@@ -79,17 +67,12 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
     // Damage on the disk leaves the fingerprint as it is. Such a copy must not be offered as unsaved work.
     let is_untouched = agent.delivered.get() == Some(print.content) && print.content != 0;
     let is_as_loaded = copy.is_some_and(|copy| !is_identified(copy)) && (is_untouched || host.is_as_loaded().await);
-    // Any other mark has a fingerprint, which shows each change.
-    let is_unsaved = mark.as_ref().is_some_and(|mark| mark.held != Held::Copy && mark.left.is_none());
-    let is_volatile = host.is_volatile();
-    let may_continue = !is_volatile && seen.is_some_and(|seen| seen.ours || seen.owner.is_none());
     Some(Files {
         print,
         digest,
         directory: host.directory_id(),
         is_bare: host.is_bare(),
-        seems_restored: is_unsaved && may_continue && host.seems_restored().await,
-        is_volatile,
+        is_volatile: host.is_volatile(),
         is_as_loaded,
     })
 }

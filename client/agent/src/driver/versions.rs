@@ -118,7 +118,10 @@ pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, c
         let state = agent.config.settings.state.display();
         tracing::warn!("{state} was changed during a stop; a rollback to version {version} undoes that");
     }
-    branch::on_safeguard(agent).await;
+    // The mark already shows a crash, and a second one must not make the descent unknown.
+    if cause != Cause::Crashed {
+        branch::on_safeguard(agent).await;
+    }
     match agent.report(&agent.committer(), Report::Safeguard(version, cause)).await {
         Ok(is_set) => Event::Safeguarded(is_set),
         // A node of 0.3.0 or 0.4.0 cannot parse this report. Another process may also have saved a version.

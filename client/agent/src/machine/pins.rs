@@ -111,9 +111,9 @@ impl Good {
         self.due.map(|(head, cause)| Action::Safeguard(head, cause)).or_else(substitute)
     }
 
-    /// Records the reply to the request for a safety pin.
+    /// Records the reply to the request for a safety pin. A crash gets no substitute, which would displace that of an edit.
     pub(super) fn safeguarded(&mut self, is_set: bool) {
-        if let Some((head, _)) = self.due.take().filter(|_| !is_set) {
+        if let Some((head, _)) = self.due.take().filter(|(_, cause)| !is_set && *cause != Cause::Crashed) {
             self.substitute = Some(head);
             self.before_edits.insert(head);
         }

@@ -53,8 +53,6 @@ pub struct Files {
     pub directory: Option<u64>,
     /// Whether it is a directory without a visible entry.
     pub is_bare: bool,
-    /// Whether a backup seems to have been copied there after the mark's last write.
-    pub seems_restored: bool,
     /// Whether it may lack writes that a version has (R23).
     pub is_volatile: bool,
     /// Whether it was loaded, and no process has changed it since. Its digest differs from that of its version if the
@@ -184,18 +182,18 @@ fn own_files(facts: &Facts<'_>, files: Files, mark: &Mark, descent: Descent) -> 
     if has_crashed && unsaved_stop == Some(files.print.content) {
         return Here::Ours { doubtful: None, is_stopped: true, safeguard };
     }
-    // Without a saved stop, an edit cannot be ruled out. In the other modes, the base's pin covers that case.
+    // Without a saved stop, an edit cannot be ruled out, and no pin of the base follows.
     if begins_synced && mark.left.is_none() {
         return Here::Ours { doubtful: None, is_stopped: false, safeguard: unless_proven(false) };
     }
     // The mark may not know that the newest version has visible entries.
     let may_be_emptied = files.is_bare && mark.left.is_none();
-    // A restore into the directory leaves the newer mark beside it.
-    let may_be_replaced = may_be_emptied || files.seems_restored;
+    // Without a fingerprint, a backup that was copied over the files looks like the command's last writes.
+    let unless_left = (has_version && mark.left.is_none()).then_some(Cause::Crashed);
     Here::Ours {
         doubtful: has_crashed.then_some(files.print),
         is_stopped: false,
-        safeguard: safeguard.or(unless_proven(!may_be_replaced)),
+        safeguard: safeguard.or(unless_proven(!may_be_emptied)).or(unless_left),
     }
 }
 

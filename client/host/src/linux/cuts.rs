@@ -27,7 +27,6 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     type Staged = Staged;
 
     async fn begin_run(&self, has_closed_version: bool) {
-        self.state.set_used();
         if let Some(loaded) = self.context.output.take_version().await {
             self.context.reader.set_loaded(loaded).await;
         }

@@ -53,10 +53,6 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         self.state.has_log()
     }
 
-    async fn seems_restored(&self) -> bool {
-        self.state.seems_restored().await
-    }
-
     async fn print(&self) -> Option<Print> {
         self.context.output.until_idle().await;
         self.state.look().await

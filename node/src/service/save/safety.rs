@@ -36,7 +36,7 @@ pub(super) async fn guard_predecessor(inputs: &CopyInputs) -> Result<(), Error> 
             Some(cause @ Cause::Changed) if known.kind == Kind::Tree => {
                 has_same_content(inputs, newest).await.then_some(SafetyCommand::End { segment, version, cause })
             }
-            None => {
+            None | Some(Cause::Crashed) => {
                 has_shrunk(inputs, known.kind, newest).await.then_some(SafetyCommand::Shrinking { segment, version })
             }
             Some(_) => None,

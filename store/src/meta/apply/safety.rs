@@ -46,7 +46,7 @@ impl State {
     }
 
     /// Returns the command that ends the least valuable pin whose version takes room on one of these nodes: a pin for
-    /// shrinking, or else the oldest.
+    /// a crash, one for shrinking, or else the oldest.
     pub fn next_to_give_way(&self, is_full: impl Fn(NodeId) -> bool) -> Option<SafetyCommand> {
         let ids: BTreeSet<SegmentId> = self.safety_pins.keys().map(|(id, _)| *id).collect();
         let pins = ids.iter().filter_map(|id| self.segments.get(id)).flat_map(|segment| {
@@ -55,7 +55,7 @@ impl State {
         let takes_room =
             |id, version| self.version(id, version).is_some_and(|it| it.copies.iter().any(|copy| is_full(copy.node)));
         pins.filter(|(id, version, pin)| pin.held_for.is_none() && takes_room(*id, *version))
-            .min_by_key(|(.., pin)| (pin.cause != Cause::Shrunk, pin.until))
+            .min_by_key(|(.., pin)| (pin.cause.min(Cause::UnknownDescent), pin.until))
             .map(|(segment, version, pin)| SafetyCommand::End { segment, version, cause: pin.cause })
     }
 
@@ -155,7 +155,9 @@ impl State {
         let Some(pin) = self.safety_pins.get(&(id, version)).copied() else { return };
         let is_pending = self.segments.get(&id).is_some_and(|segment| segment.head == version);
         match pin.cause {
-            Cause::Changed | Cause::UnknownDescent if is_pending => drop(self.safety_pins.remove(&(id, version))),
+            Cause::Crashed | Cause::Changed | Cause::UnknownDescent if is_pending => {
+                self.safety_pins.remove(&(id, version));
+            }
             // The first save was faster than the report, and may have needed a pin for shrinking.
             Cause::Changed => {
                 let pin = SafetyPin { cause: Cause::UnknownDescent, held_for: None, ..pin };

@@ -102,7 +102,6 @@ impl<'a> Words<'a> {
             digest: self.has("newest").then_some(NEWEST).or(self.has("older").then_some(OLDER)),
             directory: Some(self.has("replaced").into()),
             is_bare: self.has("bare"),
-            seems_restored: self.has("restored"),
             is_volatile: self.has("volatile"),
             is_as_loaded: self.has("as-loaded"),
         })
