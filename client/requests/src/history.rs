@@ -48,7 +48,7 @@ impl Client {
                 on_wait(left);
             }
             if lease.take_if(|(seen, _)| *seen != tag).is_some() && !options.standby {
-                let message = format!("another machine is running {name}, and writes its history");
+                let message = format!("another machine or process is running {name}, and writes its history");
                 return Err(Error::new(Code::Conflict, message)
                     .hint("stop it there first, or wait with `cairn run --standby`"));
             }
