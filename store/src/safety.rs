@@ -100,48 +100,84 @@ impl SafetyPin {
     }
 }
 
+/// What [`displaced`] knows of a pin, in a cluster or in a bucket.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate {
+    /// The pinned version.
+    pub version: Version,
+    /// The reason.
+    pub cause: Cause,
+    /// The size of the version, in bytes.
+    pub size: u64,
+    /// When the pin was set, in milliseconds from any origin that all pins share.
+    pub time: u64,
+    /// Whether the pin must stay.
+    pub is_held: bool,
+}
+
 /// Chooses the pin that ends because there are more than [`SAFETY_PINS_MAX`]. `pins` ascend, and the last one is new.
 ///
-/// A pin for shrinking goes before those for edits and rollbacks. If a state has shrunk in consecutive versions, the
-/// first of those is the most complete, and the others go before it. Next is the smallest earlier version, so that a
-/// journal which comes and goes cannot displace the pin for a real loss.
+/// The first rule that finds a pin decides:
 ///
-/// Crashes are as ordinary as shrinking, so the more frequent of those two kinds loses a pin.
-pub fn displaced(
-    pins: &[(Version, Cause)],
-    is_held: impl Fn(Version) -> bool,
-    size_of: impl Fn(Version) -> u64,
-) -> Option<Version> {
-    let new = pins.last()?.0;
-    let caused_by = |wanted| pins.iter().filter(move |(_, cause)| *cause == wanted).map(|(version, _)| *version);
+/// 1. A pin for shrinking that directly follows another. The first version of a decline is the most complete.
+/// 2. The oldest pin for a crash, unless pins for shrinking are more frequent.
+/// 3. The smallest version with a pin for shrinking, so that a journal which comes and goes cannot displace the pin for
+///    a real loss. The new pin is the last choice.
+/// 4. The pin that was set soonest after the one before it, and of equals the latest. It has the least work that no other
+///    pin keeps. The oldest and the new one stay.
+pub fn displaced(pins: &[Candidate]) -> Option<Version> {
+    let (new, earlier) = pins.split_last().filter(|_| pins.len() > SAFETY_PINS_MAX)?;
+    let caused_by = |wanted| pins.iter().filter(move |pin| pin.cause == wanted);
     let shrunk = || caused_by(Cause::Shrunk);
     let crashes = || caused_by(Cause::Crashed);
+    let continued = shrunk().find(|pin| shrunk().any(|before| before.version.next() == pin.version));
     let earlier_crash =
-        || crashes().find(|version| *version != new).filter(|_| crashes().count() >= shrunk().count());
-    let continued = shrunk().find(|version| shrunk().any(|earlier| earlier.next() == *version));
-    let smallest = || shrunk().min_by_key(|version| (*version == new, size_of(*version)));
-    let oldest = || pins.iter().map(|(version, _)| *version).find(|version| !is_held(*version));
-    continued.or_else(earlier_crash).or_else(smallest).or_else(oldest).filter(|_| pins.len() > SAFETY_PINS_MAX)
+        || crashes().find(|pin| pin.version != new.version).filter(|_| crashes().count() >= shrunk().count());
+    let smallest = || shrunk().min_by_key(|pin| (pin.version == new.version, pin.size));
+    let briefest = || {
+        let pairs = earlier.iter().zip(earlier.iter().skip(1)).filter(|(_, pin)| !pin.is_held);
+        pairs.rev().min_by_key(|(before, pin)| pin.time.saturating_sub(before.time)).map(|(_, pin)| pin)
+    };
+    Some(continued.or_else(earlier_crash).or_else(smallest).or_else(briefest)?.version)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Cause::{Crashed, RolledBack, Shrunk};
+    use super::Cause::{Changed, Crashed, GivenFiles, RolledBack, Shrunk};
     use super::*;
 
+    fn pin(version: u64, cause: Cause, minute: u64) -> Candidate {
+        Candidate { version: Version(version), cause, size: 0, time: minute * 60_000, is_held: false }
+    }
+
     #[test]
-    fn more_frequent_of_crashes_and_shrinking_loses_a_pin_before_any_rollback() {
+    fn more_frequent_of_crashes_and_shrinking_loses_an_earlier_pin() {
         for (last_three, expected) in [
             ([Shrunk, Crashed, Crashed], 60),
             ([Crashed, Shrunk, Shrunk], 60),
             ([Crashed, RolledBack, Shrunk], 50),
             ([Shrunk, RolledBack, Crashed], 50),
             ([RolledBack, Crashed, RolledBack], 60),
-            ([RolledBack, RolledBack, Crashed], 10),
         ] {
             let causes = [RolledBack; 4].into_iter().chain(last_three);
-            let pins: Vec<_> = (10..).step_by(10).map(Version).zip(causes).collect();
-            assert_eq!(displaced(&pins, |_| false, |_| 0), Some(Version(expected)), "{last_three:?}");
+            let pins: Vec<_> =
+                (10..).step_by(10).zip(causes).map(|(version, cause)| pin(version, cause, 0)).collect();
+            assert_eq!(displaced(&pins), Some(Version(expected)), "{last_three:?}");
+        }
+    }
+
+    #[test]
+    fn series_of_replacements_ends_no_pin_that_follows_real_work() {
+        for last_cause in [GivenFiles, Crashed] {
+            // A harmless edit is followed by a day of work with a single save, and then by a mistake every ten minutes.
+            let mut pins = vec![pin(1, Changed, 0), pin(3, GivenFiles, 1440)];
+            for version in 4..=40 {
+                pins.push(pin(version, if version == 40 { last_cause } else { GivenFiles }, 1440 + 10 * version));
+                let ended = displaced(&pins);
+                pins.retain(|pin| Some(pin.version) != ended);
+            }
+            let kept: Vec<_> = pins.iter().map(|pin| pin.version.0).collect();
+            assert!(matches!(kept[..], [1, 3, _, _, _, 40]), "{last_cause:?} {kept:?}");
         }
     }
 }

@@ -89,7 +89,7 @@ pub(crate) enum Command {
     /// Make an older version, or given files, the newest version.
     ///
     /// If `cairn run` holds the lease, it stops its command, saves, and starts it again from those bytes. Without a
-    /// lease, the epoch rises. The former newest version of an application stays pinned for seven days.
+    /// lease, the epoch rises. The former newest version of an application gets a safety pin.
     Rollback(RollbackArgs),
     /// Move an application to another node.
     ///

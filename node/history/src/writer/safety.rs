@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_store::safety::displaced;
+use cairn_store::safety::{Candidate, displaced};
 use cairn_store::segment::Version;
 
 use super::Writer;
@@ -66,7 +66,12 @@ impl Writer {
 
 /// Chooses a pin beyond the limit, by the rule of a cluster.
 fn displaced_among(notes: &[SafetyNote]) -> Option<Version> {
-    let causes: Vec<_> = notes.iter().map(|note| (note.version, note.cause)).collect();
-    let size_of = |version| notes.iter().find(|note| note.version == version).map_or(0, |note| note.size);
-    displaced(&causes, |_| false, size_of)
+    let candidate = |&SafetyNote { version, cause, size, since, .. }: &SafetyNote| Candidate {
+        version,
+        cause,
+        size,
+        time: since.0,
+        is_held: false,
+    };
+    displaced(&notes.iter().map(candidate).collect::<Vec<_>>())
 }

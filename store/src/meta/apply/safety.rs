@@ -8,7 +8,9 @@ use crate::level::Level;
 use crate::meta::SafetyCommand;
 use crate::meta::command::{Outcome, Rejection, Reply};
 use crate::meta::state::State;
-use crate::safety::{BACKUP_LABEL, Cause, HELD_EDITS_MAX, SAFETY_PIN_TTL, SAFETY_PINS_MAX, SafetyPin, displaced};
+use crate::safety::{
+    BACKUP_LABEL, Candidate, Cause, HELD_EDITS_MAX, SAFETY_PIN_TTL, SAFETY_PINS_MAX, SafetyPin, displaced,
+};
 use crate::segment::{LABELS_MAX, Segment, Version};
 use crate::steering::Labels;
 use crate::time::WallTime;
@@ -142,10 +144,14 @@ impl State {
         for (version, pin) in edits.skip(HELD_EDITS_MAX).collect::<Vec<_>>() {
             self.safety_pins.insert((segment.id, version), SafetyPin { held_for: None, ..pin });
         }
-        let all: Vec<_> = self.safety_pins_of(segment).map(|(version, pin)| (version, pin.cause)).collect();
-        let is_held = |version| self.safety_pins.get(&(segment.id, version)).is_some_and(|it| it.held_for.is_some());
-        let size_of = |version| segment.versions.get(&version).map_or(0, |record| record.size);
-        if let Some(version) = displaced(&all, is_held, size_of) {
+        let candidates = self.safety_pins_of(segment).map(|(version, pin)| Candidate {
+            version,
+            cause: pin.cause,
+            size: segment.versions.get(&version).map_or(0, |record| record.size),
+            time: pin.until.0,
+            is_held: pin.held_for.is_some(),
+        });
+        if let Some(version) = displaced(&candidates.collect::<Vec<_>>()) {
             self.safety_pins.remove(&(segment.id, version));
         }
     }

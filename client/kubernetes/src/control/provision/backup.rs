@@ -195,7 +195,8 @@ pub(super) async fn keep_replaced(
     }
     let message = format!(
         "the dataSource replaces version {version} of an earlier claim, as {SOURCE_ANNOTATION}=use demands; remove that \
-         annotation from your manifests. To undo this, run `cairn rollback {name} --version {version}` within seven days"
+         annotation from your manifests. To undo this, run `cairn rollback {name} --version {version}` while \
+         `cairn history` shows its safety pin, which lasts at most seven days"
     );
     context.kube.on_claim(claim, Event::warning("DataReplaced", message));
     Ok(())
