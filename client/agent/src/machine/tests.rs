@@ -273,6 +273,7 @@ impl Words<'_> {
             "bare" => {
                 Here::Ours { doubtful: self.print(), is_stopped: false, safeguard: Some(Cause::UnknownDescent) }
             }
+            "crashed" => Here::Ours { doubtful: self.print(), is_stopped: false, safeguard: Some(Cause::Crashed) },
             "stopped" => Here::Ours { doubtful: None, is_stopped: true, safeguard: None },
             "covered" => Here::Refused(Refusal::Covered),
             "removed" => Here::Refused(Refusal::NameRemoved),
