@@ -2,6 +2,8 @@
 
 use std::time::SystemTime;
 
+use serde_json::json;
+
 use crate::names::{DRIVER, FINALIZER, PROVISIONED_BY};
 use crate::objects::Volume;
 
@@ -41,6 +43,13 @@ pub(crate) fn plan<'a>(
     metadata.is_terminating().then_some(Reclaim::Object)
 }
 
+/// Returns the command that lets a volume outlive its claim, unless its policy already does so.
+pub(crate) fn retain_command(volume: &Volume) -> Option<String> {
+    let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } });
+    (volume.spec.persistent_volume_reclaim_policy == "Delete")
+        .then(|| format!("kubectl patch pv {} -p '{patch}'", volume.metadata.name))
+}
+
 /// Applies the policy `Delete`. An operator who deletes the PersistentVolume ends the period of `keepDeleted`.
 fn plan_deletion(volume: &Volume, now: SystemTime) -> Option<Reclaim> {
     let Some(parameters) = volume.parameters() else { return Some(Reclaim::Object) };
@@ -59,7 +68,7 @@ fn plan_deletion(volume: &Volume, now: SystemTime) -> Option<Reclaim> {
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 

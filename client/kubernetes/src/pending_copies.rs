@@ -26,7 +26,7 @@ pub(crate) async fn find(api: &Api, volume: &Volume) -> Result<Option<String>, E
 /// Works like [`find`], for the copies that Cairn can complete without a new claim of the former name.
 pub(crate) async fn find_begun(api: &Api, volume: &Volume) -> Result<Option<String>, Error> {
     let Some(ObjectRef { namespace, .. }) = volume.released_claim() else { return Ok(None) };
-    if let Some(clone) = first(api, namespace, |claim| is_pending(claim) && is_source_of(volume, claim)).await? {
+    if let Some(clone) = clones(api, volume).await?.first() {
         return Ok(Some(format!("the clone {namespace}/{}", clone.metadata.name)));
     }
     let is_untaken = |Content { metadata, spec, status }: &Content| {
@@ -38,6 +38,12 @@ pub(crate) async fn find_begun(api: &Api, volume: &Volume) -> Result<Option<Stri
     };
     let content = first(api, "", is_untaken).await?;
     Ok(content.map(|content| format!("the snapshot {namespace}/{}", content.spec.volume_snapshot_ref.name)))
+}
+
+/// Returns the clones that wait for a released volume.
+pub(crate) async fn clones(api: &Api, volume: &Volume) -> Result<Vec<Claim>, Error> {
+    let Some(ObjectRef { namespace, .. }) = volume.released_claim() else { return Ok(Vec::new()) };
+    all(api, namespace, |claim| is_pending(claim) && is_source_of(volume, claim)).await
 }
 
 /// Returns whether a snapshot names the claim that a volume has, or had when the snapshot was created.
@@ -68,9 +74,13 @@ fn is_pending(claim: &Claim) -> bool {
 }
 
 async fn first<T: Resource>(api: &Api, namespace: &str, keep: impl Fn(&T) -> bool) -> Result<Option<T>, Error> {
+    Ok(all(api, namespace, keep).await?.into_iter().next())
+}
+
+async fn all<T: Resource>(api: &Api, namespace: &str, keep: impl Fn(&T) -> bool) -> Result<Vec<T>, Error> {
     match api.list(namespace, &[], keep).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        listed => Ok(listed?.0.into_iter().next()),
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        listed => Ok(listed?.0),
     }
 }
 

@@ -143,6 +143,7 @@ case_source_outlives_its_pending_copies() {
 {apiVersion: $SNAPSHOT_API/v1, kind: VolumeSnapshot, metadata: {name: last}, spec: {source: {persistentVolumeClaimName: old}}}"
     quietly k delete pvc old
     namespace=default await_event "PersistentVolume/$volume" VolumeFailedDelete 'waits for the data'
+    for name in new small; do await_claim_event $name SourceDeleted "kubectl patch pv $volume "; done
     # Neither a later claim of that name nor a later clone changes the source.
     start_app old 1 'every: never'
     write_note old unrelated

@@ -9,12 +9,11 @@ use std::time::{Duration, SystemTime};
 use cairn_client_protocol::api::{self, Code};
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
-use serde_json::json;
 
 use super::attempts::Attempts;
 use super::context::Context;
 use crate::api::{Deletion, Error};
-use crate::disposal::{Reclaim, plan};
+use crate::disposal::{Reclaim, plan, retain_command};
 use crate::events::{Event, Subject};
 use crate::names::{DISCARD_ANNOTATION, FINALIZER};
 use crate::objects::{Claim, ObjectRef, Pod, Volume};
@@ -59,9 +58,12 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
         return Ok(());
     }
     if let Some(copy) = pending_copies::find(context.api, volume).await? {
+        if reclaim.deletes_data() {
+            report_hold(context, volume).await?;
+        }
         return Err(Report::invalid(
             format!("{copy} waits for the data of this volume"),
-            "see its events, or delete it",
+            "see its events; this volume is deleted once no copy waits for it",
         ));
     }
     if same.len() == 1 {
@@ -87,6 +89,20 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     }
     if context.api.finalize(volume, FINALIZER).await? {
         context.api.delete::<Volume>(&metadata.reference(), Deletion::Graceful).await?;
+    }
+    Ok(())
+}
+
+/// Warns on the clones that keep a volume. The usual remedy for a clone that fails is to create it again, which would
+/// end that hold.
+async fn report_hold(context: &Context<'_>, volume: &Volume) -> Result<(), Error> {
+    let Some(command) = retain_command(volume) else { return Ok(()) };
+    let message = format!(
+        "the source's claim is deleted, and deleting this claim before it is bound deletes that data. To keep it, first \
+         run `{command}`, and then bind that volume to a new claim"
+    );
+    for clone in pending_copies::clones(context.api, volume).await? {
+        context.kube.on_claim(&clone.metadata.reference(), Event::warning("SourceDeleted", message.clone()));
     }
     Ok(())
 }
@@ -135,12 +151,9 @@ async fn report_use(context: &Context<'_>, claim: &ObjectRef, volume: &Volume) -
     let is_user = |pod: &Pod| pod.uses(claim) && !pod.metadata.is_terminating();
     let (pods, _) = context.api.list(&claim.namespace, &[], is_user).await?;
     let Some(pod) = pods.first() else { return Ok(()) };
-    let name = &volume.metadata.name;
-    let advice = if volume.spec.persistent_volume_reclaim_policy == "Delete" {
-        let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } });
-        format!("To keep its data, first run `kubectl patch pv {name} -p '{patch}'`")
-    } else {
-        format!("Its data stays in volume {name}")
+    let advice = match retain_command(volume) {
+        Some(command) => format!("To keep its data, first run `{command}`"),
+        None => format!("Its data stays in volume {}", volume.metadata.name),
     };
     let message = format!(
         "claim {} was deleted, and disappears when pod {} is deleted or moved. {advice}",
