@@ -25,7 +25,6 @@ use crate::support::jobs::Meter;
 /// Number of attempts to read one block. Giving up discards all earlier blocks.
 const BLOCK_ATTEMPTS: u32 = 6;
 const BLOCK_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(10));
-const FREE_SPACE: &str = "free some space, or choose another disk with --node-dir";
 
 /// The version to download, and its place in the new segment.
 pub(crate) struct Wanted {
@@ -102,8 +101,11 @@ pub(crate) async fn download(
             table,
             until: node.cluster.commit_window(),
         };
-        let receipt =
-            node.storage.publish(toc).await.map_err(|error| node.storage.storage_failed(&error, FREE_SPACE))?;
+        let receipt = node
+            .storage
+            .publish(toc)
+            .await
+            .map_err(|error| node.storage.storage_failed(&error, node.setup.room_advice()))?;
         versions.insert(version, Downloaded { attributes: manifest.attributes, labels: manifest.labels, receipt });
     }
     Ok((Command::Import { segment, versions }, original))
@@ -147,7 +149,7 @@ async fn write(
     copy: CopyId,
     meter: &Meter,
 ) -> Result<BlockTable, Error> {
-    let failed = |error| node.storage.storage_failed(&error, FREE_SPACE);
+    let failed = |error| node.storage.storage_failed(&error, node.setup.room_advice());
     let size = restore.manifest().size;
     meter.expect(meter.done() + size);
     let (mut file, _room) = node.storage.create(copy, size, Allocation::Guessed).await.map_err(failed)?;

@@ -71,6 +71,17 @@ impl HistorySetup {
         matches!(self.role, HistoryRole::Mirrored { .. })
     }
 
+    /// Returns the hint for a download that does not fit the node's disk.
+    pub(super) fn room_advice(&self) -> &'static str {
+        match self.role {
+            HistoryRole::Member => "free some space on that node, or send the request to another one",
+            HistoryRole::Reader => "free some space, or choose another disk with --out, or for a pipe with TMPDIR",
+            HistoryRole::Embedded { .. } | HistoryRole::Mirrored { .. } => {
+                "free some space, or choose another disk with --node-dir, or for a rollback with TMPDIR"
+            }
+        }
+    }
+
     pub(super) fn hold(&self) -> Hold {
         self.lease().map_or(Hold::Permanent, |lease| Hold::LeaseMs(lease.as_millis().try_into().unwrap_or(u64::MAX)))
     }
