@@ -68,6 +68,11 @@ impl Tip {
         self.found.as_ref().map(|found| &found.head)
     }
 
+    /// Returns whether the name was removed. Its versions may still be readable, but no writer continues them.
+    pub fn is_removed(&self) -> bool {
+        self.head().is_some_and(|head| head.terms.hold == Hold::Removed)
+    }
+
     /// Returns the newest version, and the segment that has saved it.
     pub fn newest(&self) -> Option<(SegmentId, Version)> {
         self.manifest.as_ref().map(|manifest| (manifest.segment, manifest.version))

@@ -83,7 +83,7 @@ impl Take<'_> {
         if !tip.is_continued_by(state, segment) || ((options.roll_back_to.is_some() || has_other_pins) && !is_empty) {
             imported = Some(self.import(tip, state, segment).await?);
         } else if is_empty && segment.is_none_or(|segment| segment.head == Version::NONE) {
-            self.begin_empty(segment).await?;
+            self.begin_empty(tip, segment).await?;
         }
         let state = core.now().state;
         let segment =
@@ -97,12 +97,9 @@ impl Take<'_> {
         Ok(Taking::Done(Some(Taken { stored: tip.newest(), was_foreign, imported, ..self.taken(segment) })))
     }
 
-    async fn begin_empty(&self, registered: Option<&Segment>) -> Result<(), Error> {
+    async fn begin_empty(&self, tip: &Tip, registered: Option<&Segment>) -> Result<(), Error> {
         let TakeHistory { name, options, .. } = self.request;
-        let kind = options.create.ok_or_else(|| {
-            let message = format!("{} has no version of {name}", self.histories.setup.objects.address());
-            Error::new(Code::NotFound, message).hint("check the URL and the name")
-        })?;
+        let kind = options.create.ok_or_else(|| self.nothing_to_continue(tip))?;
         if registered.is_some() {
             return Ok(());
         }
@@ -110,6 +107,16 @@ impl Take<'_> {
         let segment = SegmentId(core.env.uuid());
         self.propose(Command::Register { request: self.step(), name: name.clone(), segment, owner: core.me(), kind })
             .await
+    }
+
+    fn nothing_to_continue(&self, tip: &Tip) -> Error {
+        let (name, address) = (&self.request.name, self.histories.setup.objects.address());
+        if !tip.is_removed() {
+            let error = Error::new(Code::NotFound, format!("{address} has no version of {name}"));
+            return error.hint("check the URL and the name");
+        }
+        Error::new(Code::NotFound, format!("{address} has no version of {name} to continue, because it was removed"))
+            .hint(format!("unless it was purged, get its files with `cairn load {name} --from URL --out PATH`"))
     }
 
     /// Returns the reply for a caller that has to wait.

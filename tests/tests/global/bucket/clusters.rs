@@ -139,6 +139,9 @@ fn purge_deletes_only_a_history_that_the_cluster_has_taken() {
     cluster.cairn("n1", ["rm", "app", "--purge"]).expect(2);
     cluster.cairn("n1", ["rm", "app", "--purge", "--dry-run"]).expect(0);
     cluster.cairn("n1", ["show", "app"]).expect(0);
+    cluster.cairn("n1", ["rm", "app", "--yes"]).expect(0);
+    let refusal = cluster.cairn("n1", ["global", "adopt", "app", "--force"]).expect(3).stderr;
+    assert!(refusal.contains("it was removed") && refusal.contains("cairn load app --from"), "{refusal}");
     assert_eq!(load(&bucket, ""), "one");
     purge("app").expect(0);
     assert!(!files::names(&bucket.folder("store/names/app")).iter().any(|name| name.starts_with('0')));

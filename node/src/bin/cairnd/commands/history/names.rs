@@ -6,7 +6,6 @@ use cairn_client_protocol::api::Error;
 use cairn_client_protocol::api::history::StoredNames;
 use cairn_node::global::history::HistoryHost;
 use cairn_node::history::explain;
-use cairn_node_history::format::head::Hold;
 use cairn_node_history::format::secrets::Secrets;
 use cairn_node_history::{History, Tip};
 use cairn_store::segment::Version;
@@ -27,7 +26,7 @@ pub(super) async fn list(host: Arc<HistoryHost>, secrets: Secrets) -> Result<Sto
     while let Some((name, tip)) = tips.try_next().await? {
         if tip.version != Version::NONE {
             stored.saved.push(name);
-        } else if tip.head().is_some_and(|head| head.terms.hold == Hold::Removed) {
+        } else if tip.is_removed() {
             stored.removed.push(name);
         }
     }
