@@ -41,7 +41,7 @@ async fn finish_on(kube: &Kubernetes, cairn: &Client, node: &str, endpoints: Vec
             for (name, version) in first {
                 let message = format!(
                     "the bucket lacks version {version} of {name}, and Cairn's driver on {} stops; keep the hosts' disks \
-                     until `cairn apps` shows the upload",
+                     until Cairn runs again, and has uploaded it",
                     kube.events().host()
                 );
                 kube.on_volume(name.as_str(), Event::warning("NotBackedUp", message));

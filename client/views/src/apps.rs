@@ -92,6 +92,7 @@ impl<'a> App<'a> {
     /// Formats the upper bound of an age.
     fn bound(&self, millis: Option<u64>) -> String {
         match millis {
+            Some(0) if self.state == AppState::Stopped => "0s".into(),
             Some(millis) => {
                 let (unit, size) = unit_of(millis);
                 format!("<{}{unit}", millis / size + 1)

@@ -137,7 +137,7 @@ case_claims_that_continue_a_volume() {
 }
 
 case_backup_that_is_taken_over_or_behind() {
-    local name=kubernetes/shop/db HOSTS=(1)
+    local name=kubernetes/shop/db version HOSTS=(1)
     use_bucket
     use_namespace shop
     mkdir "$bucket/files"
@@ -158,10 +158,19 @@ case_backup_that_is_taken_over_or_behind() {
     write_note db late
     stop_app db
     await "the bucket is behind" exceeds 0 unarchived_ms $name
-    quietly kubectl delete pod --namespace $SYSTEM "$(driver_on 1)"
-    await_claim_event db NotBackedUp "the bucket lacks version $(eventually segment $name .head) "
+    version=$(segment $name .head)
+    quietly kubectl delete daemonset/cairn --namespace $SYSTEM --cascade=foreground
+    await_claim_event db NotBackedUp "the bucket lacks version $version "
     start_bucket
+    helm_upgrade
     await "the last save is uploaded" prints 0 unarchived_ms $name
+
+    # The manual's recipe for a history whose data the cluster has deleted.
+    quietly k delete pvc db
+    quietly cairn rm $name --yes
+    start_app other 1 ''
+    outside "$programs/cairn" load $name --from "$BUCKET_URL" --out - | k exec -i other-0 -- tar -x -C /data
+    expect_note other late
 }
 
 case_temporary_claim_leaves_no_data() {
