@@ -24,6 +24,8 @@ case_apps_history_and_rollback() {
     expect "the operator's retention" "$(segment "$name" .retain.daily)" 30
 }
 
+list_files() { in_driver 1 cairn load "$1" --out - | tar --list --verbose; }
+
 case_static_volume() {
     local name
     use_chart
@@ -41,9 +43,14 @@ END
     security='fsGroup: 2000' app app app
     # A mistyped name must not become an empty volume.
     await_event Pod/app-0 FailedMount volumeHandle
-    install -D /dev/stdin "$state/imported/note" <<< imported
-    quietly cairn save "$name" "$state/imported"
+    install -D --owner 4242 /dev/stdin "$state/imported/note" <<< imported
+    # The saving machine and the driver have different numbers for the user cairn.
+    echo cairn:x:4242:4242::/:/bin/false > "$state/passwd"
+    accounts=$state/passwd quietly cairn save "$name" "$state/imported"
+    quietly matches ' cairn/.* note' list_files "$name"
+    expect "the driver's number" "$(in_driver 1 id -u cairn)" 10001
     expect_note app imported
+    expect "the owner" "$(in_app app 'stat -c %u /data/note')" 4242
     write_note app changed
     stop_app app
     quietly k delete pvc/app "pv/$namespace"

@@ -70,8 +70,11 @@ use_chart() {
 }
 
 cairn() {
+    # The variable `accounts` names a file that replaces /etc/passwd.
+    local launcher=()
+    [ -z "${accounts:-}" ] || launcher=(unshare --mount sh -c 'mount --bind "$0" /etc/passwd && exec "$@"' "$accounts")
     CAIRN_KEY=$state/host-$via$HOST_DIR/node/operator.key \
-        lab client "$programs/cairn" --endpoint "10.76.0.1$via:7420" -o json "$@"
+        lab client "${launcher[@]}" "$programs/cairn" --endpoint "10.76.0.1$via:7420" -o json "$@"
 }
 voters() { cairn --timeout 3s node ls --state up | jq '[.nodes[] | select(.voter)] | length'; }
 cluster_id() { cairn cluster status | jq -er .cluster; }
