@@ -125,6 +125,11 @@ pub trait Processes {
     /// Runs the health check. The error is the reason why it failed.
     async fn check_health(&self) -> Result<(), String>;
 
+    /// Returns whether this machine is known to lack the program or an image.
+    fn is_obstructed(&self) -> bool {
+        false
+    }
+
     /// Waits until the reason why the running command serves no clients differs from `known`, and returns it.
     async fn next_disruption(&self, _known: Option<Disruption>) -> Option<Disruption> {
         std::future::pending().await

@@ -38,6 +38,7 @@ use super::capture::log_thread::LogThread;
 use super::capture::method::{self, CaptureMethod, Context};
 use super::damage::Damage;
 use super::disruptions::Disruptions;
+use super::findings::InstallationWatch;
 use super::hang::HangWatch;
 use super::hook::Hooks;
 use super::local_node::{Home, guard_lock};
@@ -137,8 +138,9 @@ pub async fn run_agent(
         Arc::downgrade(&method),
     );
     status.add_moved_aside(replaced::copies(state.path()));
-    let Application { workload, hooks, owner, .. } = application;
+    let Application { workload, hooks, owner, installation, .. } = application;
     let host = LinuxHost {
+        installation,
         disruptions: Disruptions::new(&workload),
         notifier: hooks.notify.is_some().then(|| Notifier::new(config.name.clone(), home.node.clone(), &state)),
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), home, paused),
@@ -203,6 +205,7 @@ struct LinuxHost<'a, W> {
     workload: W,
     staging: Arc<StagingArea>,
     hooks: Hooks,
+    installation: Option<InstallationWatch>,
     disruptions: Disruptions,
     notifier: Option<Notifier>,
     notes: Notes,
@@ -353,6 +356,12 @@ impl<W: Workload> Processes for LinuxHost<'_, W> {
 
     fn unreleased(&self) -> Option<Epoch> {
         self.hooks.unreleased()
+    }
+
+    fn is_obstructed(&self) -> bool {
+        self.installation
+            .as_ref()
+            .is_some_and(|watch| watch.borrow().as_ref().is_some_and(|it| it.obstacle.is_some()))
     }
 
     async fn next_disruption(&self, known: Option<Disruption>) -> Option<Disruption> {

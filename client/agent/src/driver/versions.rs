@@ -31,7 +31,8 @@ pub(super) async fn review<H: Host>(agent: &Agent<'_, H>) -> Event {
             origin: labels.get(&detail.version).map(Origin::of).unwrap_or_default(),
             pinned: detail.pinned,
         });
-        Ok::<_, Fault>(History { versions: versions.collect(), situation: agent.situation(false).await? })
+        let situation = agent.situation(false).await?;
+        Ok::<_, Fault>(History { versions: versions.collect(), situation, is_obstructed: agent.host.is_obstructed() })
     };
     history.await.map_or_else(Event::Failed, Event::Reviewed)
 }

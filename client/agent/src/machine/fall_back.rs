@@ -22,6 +22,8 @@ pub struct History {
     pub versions: Vec<Kept>,
     /// The failures and the standbys.
     pub situation: Situation,
+    /// Whether this machine lacks the program or an image, so that the command would fail on any version.
+    pub is_obstructed: bool,
 }
 
 /// A retained version.
@@ -51,6 +53,9 @@ pub(super) struct Reach {
 impl History {
     /// Returns the version to go back to, or the reason to keep the present state.
     pub(super) fn choose(&self, reach: Reach) -> Result<Version, &'static str> {
+        if self.is_obstructed {
+            return Err("this machine could start it on no version");
+        }
         let head = self.versions.iter().max_by_key(|kept| kept.version).ok_or("there is no version")?;
         if let Some(closed) = self.before_halves().filter(|closed| *closed < reach.below.min(head.version)) {
             return Ok(closed);
@@ -108,7 +113,11 @@ mod tests {
             origin,
             pinned: false,
         };
-        let history = History { versions: versions.iter().map(kept).collect(), situation: situation.clone() };
+        let history = History {
+            versions: versions.iter().map(kept).collect(),
+            situation: situation.clone(),
+            is_obstructed: false,
+        };
         let below = history.versions.last().unwrap().version;
         history.choose(Reach { below, only_pinned: false, span: Duration::from_secs(600) }).ok().map(|found| found.0)
     }
@@ -126,6 +135,16 @@ mod tests {
         assert_eq!(choose(&[(3, PLAIN), (4, HALF)], &now), None);
         assert_eq!(choose(&[(4, PLAIN), (5, CUT), (6, HALF)], &now), None);
         assert_eq!(choose(&[(4, PLAIN), (5, HALF)], &Situation { proven: Some(Version(5)), ..now }), None);
+    }
+
+    #[test]
+    fn machine_without_the_program_abandons_no_version() {
+        let kept = |n| Kept { version: Version(n), created: WallTime(n), origin: PLAIN, pinned: false };
+        let chosen = [false, true].map(|is_obstructed| {
+            let history = History { versions: vec![kept(4), kept(5)], situation: failing(60), is_obstructed };
+            history.choose(Reach { below: Version(5), only_pinned: false, span: Duration::MAX }).ok()
+        });
+        assert_eq!(chosen, [Some(Version(4)), None]);
     }
 
     #[test]

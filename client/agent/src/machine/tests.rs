@@ -258,7 +258,7 @@ impl Words<'_> {
             has_failed_elsewhere: self.has("elsewhere"),
             ..Situation::default()
         };
-        History { versions: list("versions").into_iter().map(kept).collect(), situation }
+        History { versions: list("versions").into_iter().map(kept).collect(), situation, is_obstructed: false }
     }
 
     fn here(&self) -> Here {
