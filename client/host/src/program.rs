@@ -32,9 +32,16 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval at which the address of a killed agent is checked until it expires.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ENGINES: [&str; 5] = ["docker", "podman", "nerdctl", "docker-compose", "podman-compose"];
+/// The commands with which the client of an engine waits for containers.
+const WAITING: [&str; 6] = ["run", "start", "up", "wait", "attach", "logs"];
+/// Podman's monitor, which stays behind for a container in another cgroup.
+const MONITOR: &str = "conmon";
 /// Programs that only start others.
 const WRAPPERS: [&str; 12] =
     ["sudo", "doas", "su", "runuser", "env", "nice", "ionice", "nohup", "timeout", "sh", "bash", "dash"];
+/// Programs with which a script only waits, or passes output on.
+const BYSTANDERS: [&str; 10] =
+    ["sleep", "tail", "cat", "tee", "logger", "systemd-cat", "grep", "sed", "mawk", "gawk"];
 pub(super) const UNFENCED: &str =
     "the agent can neither pause nor stop this command's containers: add --container or --compose";
 
@@ -157,10 +164,9 @@ impl ProgramArgs {
 
 /// Returns whether a command line appears to start containers, also through a wrapper such as `sudo` or `sh -c`.
 pub fn starts_containers(command: &[OsString]) -> bool {
-    let is_any = |word: &str, names: &[&str]| names.iter().any(|name| Path::new(word).ends_with(name));
     let words = command.iter().filter_map(|word| word.to_str()).flat_map(str::split_whitespace);
-    words.clone().next().is_some_and(|first| is_any(first, &ENGINES) || is_any(first, &WRAPPERS))
-        && words.skip_while(|word| !is_any(word, &ENGINES)).any(|word| ["run", "start", "up"].contains(&word))
+    words.clone().next().is_some_and(|first| is_engine(first.as_ref()) || is_wrapper(first.as_ref()))
+        && words.skip_while(|word| !is_engine(word.as_ref())).any(|word| ["run", "start", "up"].contains(&word))
 }
 
 /// Returns whether a program is the client of a container engine.
@@ -168,29 +174,35 @@ pub fn is_engine(program: &Path) -> bool {
     ENGINES.iter().any(|name| program.ends_with(name))
 }
 
+/// Returns whether a program only starts others, as a shell does.
+pub fn is_wrapper(program: &Path) -> bool {
+    WRAPPERS.iter().any(|name| program.ends_with(name))
+}
+
 /// Returns whether these processes are only a script that waits for containers. An application that runs containers
 /// for its own work, such as a build server, is more than that.
 pub fn is_container_script(processes: &[Pid]) -> bool {
-    let processes = processes.iter().map(|pid| Process::of(pid.as_raw_nonzero()));
-    let mut starts_any = false;
-    for process in processes.filter(|process| !is_wrapper(process)) {
-        // Podman's monitor stays behind for a container in another cgroup.
-        if process.name().is_some_and(|name| name == "conmon") {
-            starts_any = true;
-            continue;
-        }
-        let Some(engine) = process.name().filter(|name| ENGINES.contains(&name.as_str())) else { return false };
-        starts_any |= starts_containers(&[
-            engine.into(),
-            process.read("cmdline").unwrap_or_default().replace('\0', " ").into(),
-        ]);
-    }
-    starts_any
+    let is_waiting = |process: Process| {
+        let line = process.read("cmdline").unwrap_or_default();
+        process.name().is_some_and(|name| name == MONITOR) || line.split(['\0', ' ']).any(|it| WAITING.contains(&it))
+    };
+    !has_own_program(processes) && workers(processes).any(is_waiting)
 }
 
-/// A script's process has the script's name, so this checks its program.
-fn is_wrapper(process: &Process) -> bool {
-    process.path("exe").read_link().is_ok_and(|program| WRAPPERS.iter().any(|name| program.ends_with(name)))
+/// Returns whether these processes do more than start others, wait, or call an engine.
+pub fn has_own_program(processes: &[Pid]) -> bool {
+    let is_other = |name: String| name != MONITOR && !ENGINES.contains(&name.as_str());
+    workers(processes).any(|process| process.name().is_some_and(is_other))
+}
+
+/// Leaves out the wrappers and bystanders. A script's process has the script's name, so this checks its program.
+fn workers(processes: &[Pid]) -> impl Iterator<Item = Process> {
+    processes.iter().map(|pid| Process::of(pid.as_raw_nonzero())).filter(|process| {
+        let program = process.path("exe").read_link().unwrap_or_default();
+        // An upgrade replaces the file of a program that runs.
+        let program = Path::new(program.to_str().unwrap_or_default().trim_end_matches(" (deleted)"));
+        !WRAPPERS.iter().chain(&BYSTANDERS).any(|name| program.ends_with(name))
+    })
 }
 
 /// Ends what a killed agent has left running, before the state is touched. The caller must hold the state's lock.

@@ -35,6 +35,7 @@ use serde::Serialize;
 
 use crate::args::AddArgs;
 use crate::files::Generated;
+use crate::unit::containers::Containers;
 use crate::unit::{Unit, systemctl};
 use crate::workload::Workload;
 use crate::{checks, flows};
@@ -140,6 +141,7 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
     if owner.as_ref() == Some(&node) && checks::is_blank(&plan.run.state) {
         output.warn(&format!("{} is still empty; check that the application writes there", plan.run.state.display()));
     }
+    warn_of_containers(&plan, output).await;
     // The first save of an empty state is not due yet.
     warnings.retain(|warning| warning.kind != WarningKind::NoVersion || warning.fails_health);
     // The listing has named these mounts.
@@ -149,6 +151,20 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         reach::in_cluster(client, &plan.run).await.inspect(|reach| output.note(reach));
     }
     output.print(&Added { node: Some(node), owner, ..added })
+}
+
+/// A script shows its containers only now that it runs. The cluster reports them only beside a standby.
+async fn warn_of_containers(plan: &Plan, output: &Output) {
+    let Some(unit) = plan.run.program.unit.clone().map(Unit) else { return };
+    if let Ok(command) = unit.command().await
+        && let Ok(Some(Containers::Unfenced)) = unit.containers(&command).await
+    {
+        output.warn(&format!(
+            "{} starts a container that Cairn cannot stop, so with a standby it could run twice; run `cairn service rm {}`, \
+             and add its `docker run` command or its Compose project instead",
+            unit.0, plan.run.name
+        ));
+    }
 }
 
 /// Returns whether an active agent may be waiting because it refuses its files: the name has neither a version nor an owner.

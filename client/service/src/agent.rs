@@ -17,7 +17,7 @@ pub async fn run_agent(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
     // The agent reports an unusable path.
     let slice = StatePath::absolute(&args.state).ok().and_then(|state| args.program.slice(&args.name, &state));
     // A mistake in a container's command shows here, before the name is claimed.
-    let (inspections, installation) = Inspector::start(&args, slice.clone())?;
+    let (inspections, installation) = Inspector::start(&args)?;
     let has_containers = match &args.program.unit {
         // The start of the unit reports a failure of systemd.
         Some(unit) => Unit(unit.clone()).command().await.is_ok_and(|it| Containers::of(&it) != Containers::None),

@@ -7,10 +7,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_client_guard::slice::Slice;
 use cairn_client_host::args::RunArgs;
 use cairn_client_host::findings::Installation;
-use cairn_client_host::program::{find_program, is_container_script};
+use cairn_client_host::program::find_program;
+use cairn_client_protocol::backoff::Backoff;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
 use cairn_store::proc::OWN_PROGRAM;
@@ -28,6 +28,10 @@ use crate::unit::containers::Containers;
 use crate::volumes::resolved;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Delays after an agent's first checks that fail. The obstacle may be a project whose files are still being loaded.
+const OBSTACLE_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), CHECK_INTERVAL);
+/// Number of checks in a row that end a finding of unfenced containers. A script may run another program for a moment.
+const CLEARING_CHECKS: u8 = 3;
 /// Number of hexadecimal digits in a release.
 const RELEASE_DIGITS: usize = 12;
 /// Size of the largest program whose release is compared, in bytes.
@@ -58,8 +62,8 @@ struct Outline {
 /// The checks of one agent.
 pub(crate) struct Inspector {
     state: PathBuf,
-    slice: Option<Slice>,
-    is_unfenced: bool,
+    /// Number of checks that must still find a unit's containers fenced. Zero means that they are.
+    checks_to_clear: u8,
     /// The last program, with its release.
     hashed: Option<(Stamp, Option<String>)>,
     /// The project, with the stamps of its files. Reading it takes Compose up to a second.
@@ -70,7 +74,6 @@ impl Inspector {
     /// Returns the checks as a task, and the watch that receives their results.
     pub(crate) fn start(
         args: &RunArgs,
-        slice: Option<Slice>,
     ) -> Result<(impl Future<Output = Infallible> + use<>, watch::Receiver<Option<Installation>>), Report> {
         let program = &args.program;
         let subject = match (&program.unit, &program.compose, program.command.first()) {
@@ -79,19 +82,20 @@ impl Inspector {
             _ if program.container => Subject::Container(RunCommand::parse(&program.command)?),
             (.., first) => Subject::Program(first.map(|it| absolute_unless_bare(it)).unwrap_or_default()),
         };
-        let mut inspector =
-            Self { state: resolved(&args.state), slice, is_unfenced: false, hashed: None, project: None };
+        let mut inspector = Self { state: resolved(&args.state), checks_to_clear: 0, hashed: None, project: None };
         let (results, watch) = watch::channel(None);
         let checks = async move {
+            let mut backoff = OBSTACLE_BACKOFF;
             loop {
                 let checked = inspector.check(&subject).await;
+                let delay = if checked.is_ok() { CHECK_INTERVAL } else { backoff.next_delay() };
                 let installation = Some(Installation {
                     release: checked.as_ref().ok().cloned().flatten(),
                     obstacle: checked.err().map(|report| report.message),
-                    is_unfenced: inspector.is_unfenced,
+                    is_unfenced: inspector.checks_to_clear > 0,
                 });
                 results.send_if_modified(|known| std::mem::replace(known, installation) != *known);
-                sleep(CHECK_INTERVAL).await;
+                sleep(delay).await;
             }
         };
         Ok((checks, watch))
@@ -108,18 +112,21 @@ impl Inspector {
 
     async fn check_unit(&mut self, unit: &Unit) -> Checked {
         let command = unit.command().await?;
-        let containers = Containers::of(&command);
-        // A script shows what it starts only while it runs.
-        let is_script = self.slice.as_ref().is_some_and(|slice| is_container_script(&slice.processes()));
-        let is_unfenced = containers == Containers::Unfenced || containers == Containers::None && is_script;
-        if is_unfenced && !std::mem::replace(&mut self.is_unfenced, true) {
+        let containers = unit.containers(&command).await?;
+        let was_unfenced = self.checks_to_clear > 0;
+        self.checks_to_clear = match containers {
+            Some(Containers::Unfenced) => CLEARING_CHECKS,
+            None if was_unfenced => CLEARING_CHECKS,
+            _ => self.checks_to_clear.saturating_sub(1),
+        };
+        if !was_unfenced && self.checks_to_clear > 0 {
             tracing::warn!(
-                "the agent can neither pause nor stop the containers of {}: use --container or --compose",
+                "the agent can neither pause nor stop the containers of {}: give it their `docker run` command, or --compose",
                 unit.0
             );
         }
         match (containers, command.first()) {
-            (Containers::Fenced(run), _) => check_images(&run.engine, &Vec::from_iter(run.local_image())).await,
+            (Some(Containers::Fenced(run)), _) => check_images(&run.engine, &Vec::from_iter(run.local_image())).await,
             (_, Some(program)) => self.check_program(program.as_ref()).await,
             (_, None) => Err(Report::internal(format!("{} is not installed, or is masked", unit.0))),
         }

@@ -42,6 +42,7 @@ pub use agent::run_agent;
 use args::ServiceCommand;
 pub use installation::print_outline;
 pub use supervise::supervise;
+pub use unit::script::leaves_containers;
 
 /// Runs `cairn service`, and returns its exit code.
 pub async fn run(globals: &Globals, command: ServiceCommand, output: &Output) -> Result<u8, Report> {

@@ -1,6 +1,8 @@
-//! A unit of systemd: an agent's own, or one that an agent runs. `containers` finds those that it starts.
+//! A unit of systemd: an agent's own, or one that an agent runs. `containers` finds those that it starts,
+//! with the help of `script`.
 
 pub(crate) mod containers;
+pub(crate) mod script;
 
 use std::ffi::OsString;
 

@@ -188,7 +188,7 @@ fn rarely_syncs(case: &Case<'_>) -> Option<Warning> {
 fn unfenced(case: &Case<'_>, app: &App) -> Option<Warning> {
     let agent = case.agents.iter().find(|agent| agent.status.setup.is_unfenced && !app.standbys.is_empty())?;
     let message = format!(
-        "{} could run twice, because nothing fences its containers on {}; let that agent run them, with --container or --compose",
+        "{} could run twice, because nothing fences its containers on {}; give that agent their `docker run` command, or --compose",
         case.name,
         case.judge.state.name_of(agent.node)?
     );
