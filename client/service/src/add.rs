@@ -37,6 +37,7 @@ use crate::args::AddArgs;
 use crate::files::Generated;
 use crate::unit::containers::Containers;
 use crate::unit::{Unit, systemctl};
+use crate::volumes::resolved;
 use crate::workload::Workload;
 use crate::{checks, flows};
 use plan::Plan;
@@ -234,6 +235,12 @@ async fn size_in_cluster(client: &Client, name: &Name) -> Result<Option<u64>, Re
 /// Returns the directories of the original volumes. If they are about to be copied, says which data each volume gets.
 async fn check_volumes(workload: &Workload, is_first: bool, output: &Output) -> Result<Vec<PathBuf>, Report> {
     let originals = workload.original_volumes().await?;
+    if let Some(volume) =
+        originals.values().find(|volume| resolved(&workload.site.state).starts_with(resolved(volume)))
+    {
+        let message = format!("the volume in {} would be copied into itself", volume.display());
+        return Err(Report::invalid(message, "omit --state, because named volumes move into the state"));
+    }
     for (key, name) in workload.moved_volumes().into_iter().filter(|_| is_first) {
         let folder = workload.site.folder(&key);
         match (originals.contains_key(&key), folder.exists()) {

@@ -151,7 +151,13 @@ async fn check_containers_of(unit: &Unit, run: &RunArgs, typed: &[OsString]) -> 
     if unit_path(&Unit::of_agent(&run.name).0).exists() {
         return Ok(());
     }
-    let flags = [flag("state", &run.state)].into_iter().chain(run.bucket.to.iter().map(|url| flag("to", url)));
+    // A named volume moves into the default state.
+    let is_volume =
+        run.state.ends_with("_data") && run.state.ancestors().nth(2).is_some_and(|it| it.ends_with("volumes"));
+    let flags = (!is_volume)
+        .then(|| flag("state", &run.state))
+        .into_iter()
+        .chain(run.bucket.to.iter().map(|url| flag("to", url)));
     let flags = flags
         .chain(run.standby.then(|| "--standby".into()))
         .chain(typed.iter().filter(|it| !is_default(it)).cloned());
