@@ -99,7 +99,7 @@ pub(crate) async fn run(globals: &Globals, args: AddArgs, output: &Output) -> Re
         to: plan.run.bucket.to.as_deref(),
     };
     let expiry = added.to.and_then(|_| bucket::expiry_warning(&bucket::variables()));
-    privileges::warnings(&plan).iter().chain(&expiry).for_each(|warning| output.warn(warning));
+    privileges::warnings(&plan).await.iter().chain(&expiry).for_each(|warning| output.warn(warning));
     if dry_run {
         listing::print(&plan, output).await;
         return output.print(&added);
