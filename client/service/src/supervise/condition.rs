@@ -30,6 +30,8 @@ struct Record {
     running_since: Option<Duration>,
     /// Whether it is a server that has crashed, and has no policy that restarts it.
     is_dead: bool,
+    /// Whether its policy has given up on it. It may be a server, or a job that fails on every machine.
+    has_no_restarts_left: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -70,9 +72,19 @@ impl Condition {
             is_any_recovering |= kind == DisruptionKind::NotReady;
             found.get_or_insert_with(|| Disruption::new(kind, format!("the container {} {what}", container.name())));
         }
-        found.map(
-            |found| if is_any_recovering { Disruption { kind: DisruptionKind::NotReady, ..found } } else { found },
-        )
+        if let Some(found) = found {
+            return Some(if is_any_recovering {
+                Disruption { kind: DisruptionKind::NotReady, ..found }
+            } else {
+                found
+            });
+        }
+        let spent =
+            containers.iter().find(|it| self.0.get(&it.id).is_some_and(|record| record.has_no_restarts_left))?;
+        Some(Disruption::new(
+            DisruptionKind::NotReady,
+            format!("the container {} has used up its restarts", spent.name()),
+        ))
     }
 }
 
@@ -81,22 +93,30 @@ impl Record {
         if health_of(container) == Some("healthy") {
             self.passed_in = Some(container.state.started_at.clone());
         }
+        // The engine counts from zero again when a user starts the container, which may have exited again since.
+        if container.restart_count < self.restart_count {
+            (self.crashes, self.has_no_restarts_left) = (None, false);
+        }
         let restarts = container
             .restart_count
             .saturating_sub(std::mem::replace(&mut self.restart_count, container.restart_count));
         self.crashes.take_if(|crashes| !container.state.restarting && crashes.last + FORGOTTEN_AFTER <= now);
         let has_failed = container.ending.map(|ending| ending.code != 0 && !ending.is_requested);
-        if container.state.running {
-            self.running_since.get_or_insert(now);
-            self.is_dead = false;
-        } else if let Some(since) = self.running_since.take() {
-            self.is_dead = has_failed == Some(true) && since + SERVER_AFTER <= now;
-        }
         // A policy also restarts a worker that has finished its work.
         if restarts > 0 && has_failed != Some(false) {
             let crashes = self.crashes.get_or_insert(Crashes { count: 0, first: now, last: now });
             (crashes.count, crashes.last) =
                 (crashes.count.saturating_add(restarts.try_into().unwrap_or(u32::MAX)), now);
+        }
+        if container.state.running {
+            self.running_since.get_or_insert(now);
+            self.is_dead = false;
+            self.has_no_restarts_left = false;
+        } else if has_failed == Some(true) {
+            self.is_dead = self.running_since.take().is_some_and(|since| since + SERVER_AFTER <= now);
+            self.has_no_restarts_left = self.crashes.is_some();
+        } else {
+            self.running_since = None;
         }
     }
 
@@ -183,6 +203,17 @@ mod tests {
             (79, "running 3", Some(Crashes)),
             (80, "running 3", None),
         ]);
+    }
+
+    #[test]
+    fn container_that_has_used_up_its_restarts_allows_no_move_unless_it_was_a_server() {
+        check(&[(0, "exited 3 failed", Some(NotReady)), (600, "exited 3", Some(NotReady)), (610, "running 0", None)]);
+        check(&[(0, "running 0", None), (5, "exited 1 failed", Some(NotReady))]);
+        check(&[(0, "running 0", None), (60, "exited 1 failed", Some(Crashes))]);
+        check(&[(0, "exited 3 failed, restarting 5", Some(Crashes))]);
+        // A job has succeeded between two inspections, or at its last attempt.
+        check(&[(0, "exited 3 failed", Some(NotReady)), (600, "exited 0 finished", None)]);
+        check(&[(0, "running 2 failed", None), (5, "exited 2 finished", None)]);
     }
 
     #[test]
