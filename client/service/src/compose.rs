@@ -202,10 +202,14 @@ impl Project {
     }
 
     /// Returns the images of its services. Those that each machine builds itself come second.
-    pub(crate) fn images(&self) -> [Vec<&str>; 2] {
-        let of = |is_built| {
+    pub(crate) fn images(&self) -> [Vec<String>; 2] {
+        let is_true = |value: &str| ["1", "t", "true", "y"].contains(&value.to_lowercase().as_str());
+        let is_old = self.config.is_compose_1 || self.files.variable("COMPOSE_COMPATIBILITY").is_some_and(is_true);
+        let default_name = |service| format!("{}{}{service}", self.config.name, if is_old { '_' } else { '-' });
+        let of = |is_built: bool| {
             let services = self.config.active_services().filter(|(_, service)| service.build.is_some() == is_built);
-            services.filter_map(|(_, service)| service.image.as_deref()).collect()
+            let image = |(name, it): (_, &Service)| it.image.clone().or_else(|| is_built.then(|| default_name(name)));
+            services.filter_map(image).collect()
         };
         [of(false), of(true)]
     }

@@ -171,7 +171,7 @@ impl Inspector {
 /// Runs `cairn outline`, which prints the outline of a project.
 pub async fn print_outline(dir: &Path, output: &Output) -> Result<u8, Report> {
     let project = Project::read(dir).await?;
-    let [pulled, built] = project.images().map(|names| names.into_iter().map(Into::into).collect());
+    let [pulled, built] = project.images();
     // The directory's time shows a new file.
     let inputs = project.inputs().into_iter().filter(|file| file.exists()).chain([dir.into()]).collect();
     output.print_line(&Outline { inputs, pulled, built }).map(|_| 0)
