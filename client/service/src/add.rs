@@ -18,7 +18,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 
-use cairn_client_files::folder_of;
+use cairn_client_files::{folder_of, replaced};
 use cairn_client_host::local_node::Home;
 use cairn_client_host::state::{accept_as_first, read_mark_of};
 use cairn_client_protocol::api::apps::WarningKind;
@@ -279,8 +279,26 @@ async fn install(plan: &Plan, unit: &Unit, is_first: bool, output: &Output) -> R
         }
     }
     plan.files.iter().try_for_each(Generated::write)?;
+    if !is_first {
+        put_project_aside(plan, output)?;
+    }
     systemctl("daemon-reload").run().await?;
     systemctl("start").with(["--no-block", &unit.0]).run().await
+}
+
+/// Makes way for the owner's copy of a project whose directory is in the state. An agent would leave the local copy in
+/// place until it takes over, and meanwhile pull and check the images of that one.
+fn put_project_aside(plan: &Plan, output: &Output) -> Result<(), Report> {
+    let state = &plan.run.state;
+    let is_in_state = plan.run.program.compose.as_ref().is_some_and(|dir| resolved(dir).starts_with(resolved(state)));
+    if is_in_state
+        && read_mark_of(state).is_none()
+        && let Some(aside) = replaced::keep_aside(&resolved(state)).map_err(Fault::from)?
+    {
+        output.note(format_args!("the project comes with the state, so this copy moves to {}", aside.display()));
+        create_folders(plan).map_err(Report::io(format!("cannot create {}", state.display())))?;
+    }
+    Ok(())
 }
 
 /// Creates the directory that the application writes to, for its user.
