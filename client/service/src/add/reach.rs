@@ -19,16 +19,21 @@ pub(super) async fn in_cluster(client: &Client, run: &RunArgs) -> Option<String>
 }
 
 fn describe(keep: u32, every: Option<Duration>, retention: Retention) -> String {
+    let counted = |count, kind| format!("{count} {kind} version{}", if count == 1 { "" } else { "s" });
     let rules = [
-        retention.within.map(|span| format!("the last {}", humantime::format_duration(span))),
-        (retention.hourly > 0).then(|| format!("{} hourly versions", retention.hourly)),
-        (retention.daily > 0).then(|| format!("{} daily versions", retention.daily)),
+        retention
+            .within
+            .filter(|span| !span.is_zero())
+            .map(|span| format!("the last {}", humantime::format_duration(span))),
+        (retention.hourly > 0).then(|| counted(retention.hourly, "hourly")),
+        (retention.daily > 0).then(|| counted(retention.daily, "daily")),
         (retention.every > 0).then(|| format!("one in {} versions", retention.every)),
     ];
     if let Some(rules) = rules.into_iter().flatten().reduce(|all, one| all + " and " + &one) {
         return format!("`cairn rollback` reaches {rules}");
     }
-    let span = every.map_or_else(|| "seconds".into(), |every| humantime::format_duration(every * keep).to_string());
+    let span = every.map(|every| humantime::format_duration(every * keep.saturating_sub(1)).to_string());
+    let span = span.unwrap_or_else(|| "seconds".into());
     format!(
         "`cairn rollback` reaches the last {keep} versions, which may cover only {span}; to keep more, add \
          --retain-within 1h --retain-daily 7"
@@ -42,7 +47,7 @@ mod tests {
     #[test]
     fn default_reaches_seconds_and_rules_are_listed() {
         let every = Some(Duration::from_secs(10));
-        assert!(describe(2, every, Retention::default()).contains("last 2 versions, which may cover only 20s;"));
+        assert!(describe(2, every, Retention::default()).contains("last 2 versions, which may cover only 10s;"));
         let retention = Retention { within: Some(Duration::from_secs(3600)), daily: 7, ..Retention::default() };
         assert_eq!(describe(2, every, retention), "`cairn rollback` reaches the last 1h and 7 daily versions");
     }
