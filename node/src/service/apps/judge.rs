@@ -434,7 +434,8 @@ impl Case<'_> {
         let step @ FellBack { from, to, .. } = self.record?.fell_back?;
         Some(if step.has_worked(self.segment?.head) {
             format!(
-                "{name} went back from version {from} to the older version {to}; accept that with `cairn unpin {name} --version {from}`"
+                "{name} went back from version {from} to the older version {to}; undo that with `cairn rollback {name} \
+                 --version {from}`, or accept it with `cairn unpin {name} --version {from}`"
             )
         } else {
             format!("{name} has failed with version {from}, and no older version has worked yet; see its agent's log")

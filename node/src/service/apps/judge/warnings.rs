@@ -88,8 +88,8 @@ fn unused_files(case: &Case<'_>) -> Option<Warning> {
     let name = case.name;
     let describe = |(problem, path, node)| match problem {
         PathProblem::NeverSaved => Some(format!(
-            "{name} does not use the files in {path} on {node}, which were never saved; move them away, or make them \
-             the state there with `cairn rollback {name} --files {path}`"
+            "{name} does not use the files in {path} on {node}, which were never saved; move them away. Only if \
+             they should replace the present data, run `cairn rollback {name} --files {path}` there"
         )),
         PathProblem::NameRemoved => Some(format!(
             "{name} does not start on {node}, because {path} is left from before the name was removed; see its agent's log"
@@ -138,8 +138,8 @@ fn moved_aside(case: &Case<'_>) -> Option<Warning> {
     let place = |node| Some(format!("{} on {}", path_on(node)?, case.judge.state.name_of(node)?));
     let places = case.judge.executors().filter_map(place).take(PLACES_MAX).reduce(|all, one| all + " and " + &one)?;
     let message = format!(
-        "files of {name} that may have unsaved changes were moved aside to {places}; inspect them, then remove them, or \
-         make them the state with `cairn rollback {name} --files PATH`",
+        "files of {name} that may have unsaved changes were moved aside to {places}; inspect them, then remove them. \
+         Only if they should replace the present data, run `cairn rollback {name} --files PATH`",
         name = case.name
     );
     Some(Warning { kind: WarningKind::MovedAside, message, fails_health: false })
