@@ -161,6 +161,83 @@ unit_whose_container_would_escape_is_refused_with_the_command_that_works() {
     docker exec "$(docker ps --quiet --filter label=cairn.slice)" busybox env | grep -x 'A=b c'
     cairn service rm escape
     cairn rm escape --yes
+
+    docker volume create named
+    define_unit escape 'ExecStart=/usr/bin/docker run --rm -v named:/data localhost/redis'
+    local state=--state=/var/lib/docker/volumes/named/_data/
+    exits 2 cairn service add named $state -- docker run -v named:/data localhost/redis |& grep 'copied into itself'
+    exits 2 cairn service add named $state --unit escape |& grep 'add named -- /usr/bin/docker run'
+}
+
+# `define_unit NAME LINE…`
+define_unit() {
+    printf '%s\n' '[Service]' "${@:2}" > "/etc/systemd/system/$1.service"
+    systemctl daemon-reload
+}
+
+hidden_containers_of_a_unit_are_refused_or_reported() {
+    local add=(cairn service add hidden --state /srv/hidden/ --unit hidden) ending
+    local run='docker run -d --rm --name hidden --stop-signal KILL localhost/redis busybox sleep 1d'
+    mkdir hidden
+    define_unit hidden "ExecStartPre=$run" 'ExecStart=sleep 1d'
+    exits 2 "${add[@]}" |& grep 'could run twice'
+    printf '%s\n' "$run" > prepare.sh
+    define_unit hidden WorkingDirectory=/srv 'ExecStartPre=sh prepare.sh' 'ExecStart=sleep 1d'
+    exits 2 "${add[@]}" |& grep 'could run twice'
+    # The command alone would name another project.
+    define_unit hidden Environment=COMPOSE_PROJECT_NAME=prod WorkingDirectory=/srv/shop 'ExecStart=docker-compose up'
+    exits 2 "${add[@]}" |& grep 'COMPOSE_PROJECT_NAME in DIR/.env'
+
+    define_unit hidden ExecStart=/srv/hide 'ExecStopPost=-docker rm --force hidden'
+    for ending in 'docker wait hidden' 'docker logs -f hidden | logger' 'exec sleep 1d'; do
+        # Only its processes give away a script that waits with the engine.
+        printf '%s\n' '#!/bin/sh' "$([[ $ending == docker* ]] && echo '. /srv/prepare.sh' || echo "$run")" "$ending" |
+            install /dev/stdin hide
+        systemctl start hidden
+        eventually pgrep --full "^(${ending%% |*}|sleep 1d)$"
+        exits 2 "${add[@]}" |& grep 'could run twice'
+        systemctl stop hidden
+    done
+    # A script that does not run yet is found after its start.
+    "${add[@]}" |& grep 'with a standby it could run twice'
+    eventually journalctl --unit cairn-run@hidden --grep 'can neither pause nor stop'
+    cairn service rm hidden
+    cairn rm hidden --yes
+}
+
+files_that_root_would_run_for_a_user_are_named() {
+    local add=(cairn service add weak --state /srv/weak/ --dry-run) warning='root will run /srv/script.py, which user 1234'
+    mkdir weak
+    install -o 1234 /dev/null script.py
+    "${add[@]}" --notify 'python3 /srv/script.py' -- true |& grep "$warning"
+    define_unit weak ExecStart=/srv/script.py
+    "${add[@]}" --unit weak |& grep "$warning"
+    chmod a-x script.py
+    "${add[@]}" -- python3 -u script.py |& grep "$warning"
+    "${add[@]}" --health 'test -f /srv/script.py' -- true |& exits 1 grep 'root will run'
+    define_unit weak 'ExecStart=python3 /srv/script.py' User=first
+    "${add[@]}" --unit weak |& exits 1 grep 'root will run'
+}
+
+project_whose_database_has_used_up_its_restarts_fails_health() {
+    install -D -m 644 /dev/stdin broken/Dockerfile <<< 'FROM localhost/redis'
+    cat > broken/compose.yaml <<'END'
+services:
+  db: { image: localhost/redis, command: busybox false, restart: "on-failure:3", volumes: ["db:/data"] }
+  web: { build: ., command: busybox sleep 1d, stop_signal: KILL, volumes: ["./data:/data"] }
+volumes:
+  db:
+END
+    cairn service add broken --compose broken |& tee listing
+    grep -E '^db +/data +the volume db +yes' listing
+    grep 'not saved: /srv/broken/data; to save it, pass --state /srv/broken/' listing
+    grep 'rollback. reaches the last 2 versions, which may cover only' listing
+    eventually sh -c 'cairn apps | grep "broken.db.1 has used up its restarts"'
+    exits 1 cairn cluster health
+    # A standby checks for the image that Compose has named itself.
+    docker image inspect "$(cairn outline broken | python3 -c 'import json, sys; print(*json.load(sys.stdin)["built"])')"
+    cairn service rm broken
+    cairn rm broken --yes
 }
 
 mounts_are_listed_and_a_warning_stands_until_they_are_marked() {
@@ -362,6 +439,7 @@ updates_in_place() {
     local supervisors
     supervisors=$(pgrep -f '^/proc/self/exe supervise')
     build_database new
+    echo '# The owner has edited this file.' >> site/compose.yaml
     (cd site && docker-compose up -d)
     dpkg -i updates/*.deb
     eventually sh -c 'cairn apps | grep "images of site differ"'
