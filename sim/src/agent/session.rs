@@ -98,6 +98,8 @@ impl Session {
         let offline = before.map(|lineage| lineage.segment).filter(|_| !standby);
         let options = TakeOptions { create: Some(Kind::File), replace: true, standby, offline, ..Default::default() };
         let client = site.client(1, TAKE_TIMEOUT);
+        // A take that has begun in an outage may end after it.
+        let had_outage = self.has_outage.get();
         let taken = loop {
             match client.take_history(&site.config.name, options, None, drop).await {
                 Ok(Some(taken)) => break taken,
@@ -106,7 +108,7 @@ impl Session {
             }
         };
         tracing::info!(?taken, "the history is taken");
-        let is_offline = taken.stored.is_none() && self.has_outage.get() && !standby;
+        let is_offline = taken.stored.is_none() && (had_outage || self.has_outage.get()) && !standby;
         self.taken.set(self.uploads.newest().map(|(version, _)| version).filter(|_| !is_offline));
         let lineage = Lineage::from(&taken);
         if let Some(mark) = lineage.follow(site.home.read_mark(), before) {
