@@ -57,18 +57,6 @@ part_licences() {
     cargo deny --workspace --locked check licenses sources
 }
 
-part oldest-rust "the README's tests with the oldest supported Rust" "$manifests store/ client/ node/ tests/src tests/smoke"
-part_oldest-rust() {
-    local version tools
-    version=$(jq -r '.packages[] | select(.name == "cairn-node") | .rust_version' <<< "$metadata")
-    tools=${XDG_CACHE_HOME:-$HOME/.cache}/cairn/rust-$version
-    command -v micromamba > /dev/null || return 77
-    [ -x "$tools/bin/cargo" ] || micromamba create -q -y -p "$tools" --override-channels -c conda-forge "rust=$version"
-    export PATH=$tools/bin:$PATH CARGO_TARGET_DIR=$CARGO_TARGET_DIR/rust-$version
-    rustc --version | grep -F "rustc $version."
-    cargo test --locked
-}
-
 part scenarios '[COUNT] four seeds of each scenario, and of the test of determinism' "$simulated"
 part_scenarios() { CAIRN_TEST_SEEDS=${1:-4} cargo test-all --locked --test scenarios --test determinism; }
 

@@ -152,7 +152,7 @@ impl Logs {
     pub fn fold_here(&self, id: CommitLogId) -> Option<u64> {
         let log = self.get(id)?;
         log.wake.notify_one();
-        Some(log.state().confirmed).filter(|_| !log.is_sealed())
+        (!log.is_sealed()).then_some(log.state().confirmed)
     }
 
     /// Seals a log. `None` if it is damaged or missing here; other keepers may still have its records.

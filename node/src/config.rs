@@ -470,9 +470,9 @@ fn long_span(text: &str) -> Result<Duration, String> {
 /// Minimum of any configured duration.
 const SPAN_MIN: Duration = Duration::from_millis(1);
 /// Maximum of a time-out or delay.
-const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
+const SPAN_MAX: Duration = Duration::from_hours(24);
 /// Maximum of any configured duration.
-const LONG_SPAN_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+const LONG_SPAN_MAX: Duration = Duration::from_hours(366 * 24);
 
 /// Parses a rate in bytes per second.
 fn rate(text: &str) -> Result<u64, String> {

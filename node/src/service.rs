@@ -56,7 +56,7 @@ use channel::ClientChannel;
 use member_requests::PeerServer;
 
 /// Idle time-out of a client connection. It is longer than any request may take.
-const CLIENT_IDLE: Duration = Duration::from_secs(900);
+const CLIENT_IDLE: Duration = Duration::from_mins(15);
 /// Idle time-out of a member's connection, which may be unused for a long time and is reopened on demand.
 const MEMBER_IDLE: Duration = Duration::from_secs(3600);
 /// Maximum size of a request, in bytes, unless its caller may restore a backup. The longest labels and attributes fit.

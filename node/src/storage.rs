@@ -48,7 +48,7 @@ use verify::Verifications;
 
 /// A receipt is renewed when it has less log time left than this. Otherwise the holder would treat the copy as
 /// orphaned during a save or load that takes hours.
-pub const RENEW_BEFORE: Duration = Duration::from_secs(1200);
+pub const RENEW_BEFORE: Duration = Duration::from_mins(20);
 
 /// This node's local storage.
 pub struct Storage {
@@ -150,7 +150,7 @@ impl Storage {
 
     fn reserve_capacity(&self, bytes: u64) -> Option<Room> {
         let before = self.arriving.fetch_add(bytes, Ordering::Relaxed);
-        Some(Room { bytes, arriving: self.arriving.clone() }).filter(|_| self.fits(before.saturating_add(bytes)))
+        self.fits(before.saturating_add(bytes)).then_some(Room { bytes, arriving: self.arriving.clone() })
     }
 
     /// Measures [`free_for_copies`].

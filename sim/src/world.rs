@@ -164,7 +164,7 @@ pub type Scenario = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, anyhow::R
 /// The host on which all clients run.
 pub const CLIENTS: &str = "client";
 /// Time limit of a scenario, in virtual time at pace 1.
-const SPAN_MAX: Duration = Duration::from_secs(900);
+const SPAN_MAX: Duration = Duration::from_mins(15);
 /// Ports for outgoing connections. turmoil never frees the port of a connection to a crashed machine, so a long run
 /// needs many.
 const PORTS: RangeInclusive<u16> = 10_000..=u16::MAX;

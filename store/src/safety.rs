@@ -14,7 +14,7 @@ use crate::time::{LogTime, WallTime};
 /// Maximum number of safety pins of a segment, without a pending one.
 pub const SAFETY_PINS_MAX: usize = 6;
 /// Time for which a safety pin lasts.
-pub const SAFETY_PIN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const SAFETY_PIN_TTL: Duration = Duration::from_hours(7 * 24);
 /// Number of edits whose pins are [held](SafetyPin::held_for).
 pub const HELD_EDITS_MAX: usize = 2;
 /// The key of the label that stands for a pin in a backup, because older releases could not read the pin's own record.

@@ -251,7 +251,7 @@ mod tests {
             kept.retain(|version, _| chosen.contains(version));
         }
         let seconds: Vec<u64> = kept.keys().map(|version| version.0).collect();
-        let longest_gap = seconds.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+        let longest_gap = seconds.array_windows().map(|[earlier, later]| later - earlier).max().unwrap();
         assert_eq!(seconds.first(), Some(&1));
         assert!(longest_gap <= 2 * 3_600 / ROOM as u64, "{seconds:?}");
     }

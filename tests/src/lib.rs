@@ -24,6 +24,9 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is how a test fails")]
 
+// Cargo.toml says why these are dependencies.
+use {cairn_client as _, proptest as _};
+
 pub mod account;
 pub mod agent;
 pub mod bins;

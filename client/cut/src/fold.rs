@@ -64,7 +64,7 @@ pub(crate) struct Folded {
 impl Folded {
     /// Works like [`fold`] for a database of `size` bytes, and writes nothing.
     pub(crate) fn of(size: u64, journal: Option<&impl Sidecar>, log: Option<&impl Sidecar>) -> io::Result<Self> {
-        let whole = Some((0..size, (DatabaseFile::Main, 0))).filter(|_| size > 0);
+        let whole = (size > 0).then_some((0..size, (DatabaseFile::Main, 0)));
         let mut database = Self { size, parts: whole.into_iter().collect() };
         // Sidecars beside an empty file are left over from a deleted database.
         if let Some(journal) = journal.filter(|_| database.size > 0) {

@@ -7,6 +7,7 @@ mod quiet;
 mod takeover;
 mod tracked;
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{Read, Seek};
@@ -369,7 +370,7 @@ fn cut_of_many_files_is_dropped_by_a_change_that_it_may_have_seen() {
         world.read_settled();
         let (root, calls) = (world.at(""), Cell::new(0));
         let meddle = || calls.replace(calls.get() + 1) == 9 && change(&root).is_err();
-        assert!(matches!(world.mirror.cut(&Handles::of(&[]), true, &meddle), Err(Dropped::Changed(_))));
+        assert_matches!(world.mirror.cut(&Handles::of(&[]), true, &meddle), Err(Dropped::Changed(_)));
     }
 }
 
@@ -381,7 +382,7 @@ fn cut_that_was_stopped_leaves_no_stale_page() {
         let (mut handles, calls) = (Handles::of(&[]), Cell::new(0));
         handles.at += Duration::from_secs(3600);
         let stopped = world.mirror.read_ahead(&handles, &|| calls.replace(calls.get() + 1) == stop_at);
-        assert!(matches!(stopped, Err(Dropped::Stopped)));
+        assert_matches!(stopped, Err(Dropped::Stopped));
         world.cut().unwrap();
         assert!(world.tree() == world.packed());
     }
@@ -398,7 +399,7 @@ fn large_file_that_threads_share_is_whole_also_after_a_stopped_pause() {
     fs::write(world.at("big"), bytes(2)).unwrap();
     let calls = Cell::new(0);
     let stopped = world.mirror.cut(&Handles::of(&[]), true, &|| calls.replace(calls.get() + 1) > 0);
-    assert!(matches!(stopped, Err(Dropped::Stopped)));
+    assert_matches!(stopped, Err(Dropped::Stopped));
     world.cut().unwrap();
     assert!(world.tree() == world.packed());
 }
@@ -409,7 +410,7 @@ fn full_store_drops_the_cut() {
     fs::write(world.at("a"), "one").unwrap();
     let full = File::options().write(true).open("/dev/full").unwrap();
     world.mirror = Mirror::new(world.mirror.source().clone(), full);
-    assert!(matches!(world.cut(), Err(Dropped::Store(error)) if error.kind() == std::io::ErrorKind::StorageFull));
+    assert_matches!(world.cut(), Err(Dropped::Store(error)) if error.kind() == std::io::ErrorKind::StorageFull);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use super::stamp::{self, FileStamp};
 /// Maximum number of file systems whose behaviour is remembered.
 const DEVICES_MAX: usize = 1024;
 /// The age that the probe gives its file before each change, so that even a coarse clock must advance.
-const PROBE_AGE: Duration = Duration::from_secs(86_400);
+const PROBE_AGE: Duration = Duration::from_hours(24);
 
 /// The changes that give a file new times, from the strongest guarantee to the weakest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,7 +21,7 @@ use crate::program::ProgramArgs;
 
 /// Bounds of the interval between saves.
 const EVERY_MIN: Duration = Duration::from_millis(100);
-const EVERY_MAX: Duration = Duration::from_secs(24 * 3600);
+const EVERY_MAX: Duration = Duration::from_hours(24);
 /// Smallest value of `--pause-max`.
 pub const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Largest value of `--pause-max`.

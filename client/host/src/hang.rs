@@ -4,7 +4,6 @@
 //! Otherwise the agent is stuck: it can neither save nor stop its command, so it lets the lease expire, like a lost
 //! machine.
 
-use std::convert::Infallible;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -109,8 +108,8 @@ impl HangWatch {
     }
 
     /// Proves during a hang that the state's disk works. On the driver's thread, this also proves that the driver runs.
-    pub(super) async fn keep_probing(&self) -> Infallible {
-        let Some(folder) = &self.other_disk else { return std::future::pending().await };
+    pub(super) async fn keep_probing(&self) -> ! {
+        let Some(folder) = &self.other_disk else { std::future::pending().await };
         loop {
             let _ = self.hangs.subscribe().wait_for(|hangs| hangs.writes > 0).await;
             let folder = folder.clone();

@@ -180,7 +180,7 @@ pub fn run(
         application.hooks.is_behind = Arc::clone(&bucket.is_behind);
         tokio::select! {
             ended = run_with_bucket(globals, &config, &application, (&bucket, &state), &mut signals) => ended,
-            never = bucket.node.keep_running() => match never {},
+            never = bucket.node.keep_running() => never,
         }
     })
 }

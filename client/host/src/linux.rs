@@ -5,7 +5,6 @@ mod files;
 mod scrub;
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -166,10 +165,10 @@ pub async fn run_agent(
     let is_managed = config.settings.managed;
     let exit = tokio::select! {
         exit = driver::run(&host, config, orders) => exit,
-        never = host.context.hangs.keep_probing() => match never {},
-        never = host.context.client.learn_endpoints(&home.node), if !is_managed => match never {},
-        never = host.peers.keep_learning(&home.node) => match never {},
-        never = host.keep_notifying() => match never {},
+        never = host.context.hangs.keep_probing() => never,
+        never = host.context.client.learn_endpoints(&home.node), if !is_managed => never,
+        never = host.peers.keep_learning(&home.node) => never,
+        never = host.keep_notifying() => never,
     };
     if let Some(notifier) = &host.notifier {
         notifier.flush(&host.hooks).await;
@@ -225,7 +224,7 @@ impl<W: Workload> LinuxHost<'_, W> {
         }
     }
 
-    async fn keep_notifying(&self) -> Infallible {
+    async fn keep_notifying(&self) -> ! {
         match &self.notifier {
             Some(notifier) => notifier.run(&self.hooks, &self.context.client).await,
             None => std::future::pending().await,

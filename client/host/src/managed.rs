@@ -33,7 +33,7 @@ use control::Control;
 pub use message::order;
 
 /// How long the final save is retried. In practice the cluster manager times out first.
-const LAST_SAVE_MAX: Duration = Duration::from_secs(24 * 3600);
+const LAST_SAVE_MAX: Duration = Duration::from_hours(24);
 
 /// Runs `cairn attend`, and returns its exit code.
 pub fn attend(globals: &Globals, args: AttendArgs) -> LocalBoxFuture<'_, Result<u8, Report>> {

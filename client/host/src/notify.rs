@@ -8,7 +8,6 @@ mod record;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_agent::machine::{Incident, Machine};
@@ -130,7 +129,7 @@ impl Notifier {
     }
 
     /// Watches the alarms, and delivers all notices.
-    pub(crate) async fn run(&self, hooks: &Hooks, client: &Client) -> Infallible {
+    pub(crate) async fn run(&self, hooks: &Hooks, client: &Client) -> ! {
         let deliver = async {
             loop {
                 self.deliver_all(hooks).await;
@@ -182,7 +181,7 @@ impl Notifier {
         sending.clone()
     }
 
-    async fn watch_alarms(&self, hooks: &Hooks, client: &Client) -> Infallible {
+    async fn watch_alarms(&self, hooks: &Hooks, client: &Client) -> ! {
         let (name, client) = (&self.name, client.with_timeout(ALARM_POLL));
         let mut of_cluster = self.record.read().await;
         let mut own = Alarms::default();

@@ -4,7 +4,6 @@
 //! an application that the former cluster still runs.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_agent::machine::KnownCluster;
@@ -39,7 +38,7 @@ impl Peers {
     }
 
     /// Keeps learning the endpoints of other nodes than `home`.
-    pub(crate) async fn keep_learning(&self, home: &NodeName) -> Infallible {
+    pub(crate) async fn keep_learning(&self, home: &NodeName) -> ! {
         let mut backoff = REFRESH_BACKOFF;
         loop {
             if let Ok(mut nodes) = self.client.nodes().await {

@@ -24,7 +24,6 @@ mod run;
 pub(crate) mod spec;
 pub(crate) mod target;
 
-use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -98,7 +97,7 @@ pub(crate) async fn run(globals: &Globals, args: AgentArgs) -> Result<u8, Report
     let served = tokio::select! {
         served = serve(globals, &args, &plugin) => served,
         () = plugin.until_closed(requests) => Err(Report::internal("the node plugin has exited")),
-        never = plugin.send_heartbeats() => match never {},
+        never = plugin.send_heartbeats() => never,
     };
     if let Err(report) = &served {
         plugin.warn(Reason::AgentFailed, describe(report));
@@ -166,7 +165,7 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     let mut orders = plugin.orders();
     let end = tokio::select! {
         end = run_agent(spec.config(dir.data()), application, (&home, state.clone(), notes), &mut orders) => end?,
-        never = record_runs(&client, &spec, plugin) => match never {},
+        never = record_runs(&client, &spec, plugin) => never,
     };
     match end {
         End::Done => clear(&dir, &state, plugin).await.map(|()| 0),
@@ -186,7 +185,7 @@ fn create(state: &StatePath) -> Result<(), Report> {
 
 /// Gives the name the class's retention at the start of a run. Also records that the previous owner has left, because the
 /// cluster would miss it as a standby.
-async fn record_runs(client: &Client, spec: &Spec, plugin: &Plugin) -> Infallible {
+async fn record_runs(client: &Client, spec: &Spec, plugin: &Plugin) -> ! {
     let retention = spec.parameters.retention;
     loop {
         if let Some(node) = plugin.next_run().await {

@@ -4,7 +4,6 @@
 //! replacement needs no HPACK decoder. The new value is no longer than the old one, so the server's table of headers
 //! keeps every entry that the client's has, under the same index.
 
-use std::convert::Infallible;
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -22,10 +21,7 @@ const AUTHORITY: usize = 1;
 const REPLACEMENT: &[u8] = b"\x01x";
 
 /// Copies a client's side of a connection until it ends or fails.
-pub async fn copy_replacing(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-) -> io::Result<Infallible> {
+pub async fn copy_replacing(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<!> {
     let mut preface = [0; PREFACE_BYTES];
     from.read_exact(&mut preface).await?;
     to.write_all(&preface).await?;

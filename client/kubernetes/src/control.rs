@@ -24,7 +24,6 @@ mod reclaim;
 mod reservations;
 mod snapshots;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_requests::connection::Client;
@@ -36,7 +35,7 @@ use super::names;
 /// Interval between checks whether the local node is a voter.
 const ROLE_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bool) -> Infallible {
+pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bool) -> ! {
     let member = names::member_of(host);
     loop {
         await_role(cairn, &member, true).await;

@@ -53,12 +53,12 @@ pub(crate) async fn serve(config: Config, kube: Kubernetes, stop: impl Future<Ou
     };
     tokio::select! {
         () = stopped => Ok(()),
-        never = server.serve(&plugin) => match never {},
-        never = registrar.serve(&plugin) => match never {},
-        never = orphans::keep_moving(&plugin.volumes, &plugin.node), if may_evict => match never {},
-        never = exchange::run(&plugin.volumes) => match never {},
-        never = pruning::keep_pruning(&plugin.volumes) => match never {},
-        never = moved_aside::keep_reporting(&plugin.volumes) => match never {},
+        never = server.serve(&plugin) => never,
+        never = registrar.serve(&plugin) => never,
+        never = orphans::keep_moving(&plugin.volumes, &plugin.node), if may_evict => never,
+        never = exchange::run(&plugin.volumes) => never,
+        never = pruning::keep_pruning(&plugin.volumes) => never,
+        never = moved_aside::keep_reporting(&plugin.volumes) => never,
     }
 }
 

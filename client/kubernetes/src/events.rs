@@ -5,7 +5,6 @@
 
 mod outbox;
 
-use std::convert::Infallible;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -93,7 +92,7 @@ impl Events {
     }
 
     /// Keeps sending the queued events.
-    pub(super) async fn deliver(&self) -> Infallible {
+    pub(super) async fn deliver(&self) -> ! {
         loop {
             if let Err(error) = self.send_next().await {
                 tracing::warn!(%error, "cannot send an event");

@@ -1,6 +1,5 @@
 //! A gRPC server for unary calls on a Unix socket.
 
-use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -75,7 +74,7 @@ impl Server {
         Ok(server)
     }
 
-    pub(super) async fn serve(&self, service: &impl Service) -> Infallible {
+    pub(super) async fn serve(&self, service: &impl Service) -> ! {
         let sockets = unfold((), |()| async { Some((self.accept().await, ())) });
         sockets.for_each_concurrent(CONNECTIONS_MAX, |socket| serve_connection(socket, service)).await;
         std::future::pending().await

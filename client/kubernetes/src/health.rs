@@ -1,6 +1,5 @@
 //! The checks of this host: the pod's readiness, a lost quorum, and changes that need a new pod.
 
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -50,7 +49,7 @@ pub(super) fn is_local(address: IpAddr) -> bool {
 }
 
 /// Reports a lost quorum, and replaces this pod if its first step must run again.
-pub(super) async fn monitor(kube: &Kubernetes, cairn: &Client, pod: &PodArgs) -> Infallible {
+pub(super) async fn monitor(kube: &Kubernetes, cairn: &Client, pod: &PodArgs) -> ! {
     let mut next_report = Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

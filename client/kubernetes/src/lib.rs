@@ -71,7 +71,6 @@ mod sharing;
 mod uploads;
 mod volumes;
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -116,7 +115,7 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
         if let Err(error) = hold.settle(&kube, &args.pod.reference()).await {
             tracing::warn!(%error, "cannot end the wait for disruption budgets");
         }
-        pending::<Infallible>().await
+        pending::<!>().await
     };
     let config = csi::Config {
         driver: names::DRIVER.into(),
@@ -130,11 +129,11 @@ async fn drive(globals: &Globals, args: DriverArgs) -> Result<(), Report> {
     let stop = async move { drop(Interruptions::next(signals).await) };
     let served = tokio::select! {
         served = csi::serve(config, kube.clone(), stop) => served,
-        never = settled => match never {},
-        never = control::run(&kube, &cairn, &args.pod.node, args.evict) => match never {},
-        never = health::monitor(&kube, &cairn, &args.pod) => match never {},
-        never = kube.volumes().follow(kube.api()) => match never {},
-        never = kube.events().deliver() => match never {},
+        never = settled => never,
+        never = control::run(&kube, &cairn, &args.pod.node, args.evict) => never,
+        never = health::monitor(&kube, &cairn, &args.pod) => never,
+        never = kube.volumes().follow(kube.api()) => never,
+        never = kube.events().deliver() => never,
     };
     uploads::finish(&kube, &cairn, &args.pod.node).await;
     kube.events().flush().await;

@@ -13,7 +13,7 @@ use rustix::fs::StatVfs;
 use super::nodes::{Id, ROOT};
 
 /// Time for which the kernel caches names and attributes. It sees all changes, so it need not ask again.
-const CACHE_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+const CACHE_TIME: Duration = Duration::from_hours(24);
 /// Time for which it caches a missing name, which a process below the mount may create.
 const MISSING_CACHE_TIME: Duration = Duration::from_secs(1);
 /// An id is never reused while the kernel knows it, so one generation suffices.

@@ -25,7 +25,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use crate::api::FRAME_BYTES_MAX;
 
 /// Maximum time-out that a caller may send. tarpc's timers panic beyond about two years.
-pub const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const PATIENCE_MAX: Duration = Duration::from_hours(365 * 24);
 /// tarpc's deadline for a call. It only has to exceed our own time-outs, which use tokio's timers.
 const CALL_MAX: Duration = Duration::from_secs(3600);
 /// Amount by which each call's deadline exceeds that of the previous call.

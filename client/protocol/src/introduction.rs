@@ -134,6 +134,8 @@ impl First {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use uuid::Uuid;
 
     use super::*;
@@ -165,6 +167,6 @@ mod tests {
         let mut bytes = Vec::new();
         wire::send(&mut bytes, &Greeting::Client).await.unwrap();
         assert_eq!(First::receive(&mut bytes.as_slice()).await.unwrap(), First::Greeting(Greeting::Client));
-        assert!(matches!(First::decode(2, b""), Err(WireError::Kind { found: 2, wanted: 1 })));
+        assert_matches!(First::decode(2, b""), Err(WireError::Kind { found: 2, wanted: 1 }));
     }
 }

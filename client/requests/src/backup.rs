@@ -23,7 +23,7 @@ use crate::connection::dial::{Stream, dial, unreached};
 use crate::connection::retry::{Attempt, AttemptEnd, Failure, Retry};
 
 /// Time that a node is given to scan global storage. It reads a few hundred manifests per second.
-const SALVAGE_MAX: Duration = Duration::from_secs(1800);
+const SALVAGE_MAX: Duration = Duration::from_mins(30);
 
 /// The download of a backup into a file that will replace `path`.
 struct Download<'a> {

@@ -33,7 +33,7 @@ use crate::watch::{News, Watch};
 
 /// Interval at which an unreferenced copy is requested again so that the node keeps it. Must be less than the hour
 /// after which the node would delete it (R1).
-const REFRESH: Duration = Duration::from_secs(20 * 60);
+const REFRESH: Duration = Duration::from_mins(20);
 /// Delay after a lease's expected end before the segment is checked, if no event has arrived by then.
 const LAPSE_MARGIN: Duration = Duration::from_secs(1);
 /// Polling interval for a name that does not exist yet.

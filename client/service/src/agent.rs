@@ -32,7 +32,7 @@ pub async fn run_agent(globals: &Globals, args: RunArgs) -> Result<u8, Report> {
     };
     tokio::select! {
         ended = cairn_client_host::run(globals, args, has_containers, installation) => ended,
-        never = inspections => match never {},
-        never = second_copies => match never {},
+        never = inspections => never,
+        never = second_copies => never,
     }
 }

@@ -1,6 +1,5 @@
 //! Checks periodically that this machine has the application's program or images, and which release they are.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -74,7 +73,7 @@ impl Inspector {
     /// Returns the checks as a task, and the watch that receives their results.
     pub(crate) fn start(
         args: &RunArgs,
-    ) -> Result<(impl Future<Output = Infallible> + use<>, watch::Receiver<Option<Installation>>), Report> {
+    ) -> Result<(impl Future<Output = !> + use<>, watch::Receiver<Option<Installation>>), Report> {
         let program = &args.program;
         let subject = match (&program.unit, &program.compose, program.command.first()) {
             (Some(unit), ..) => Subject::Unit(Unit(unit.clone())),

@@ -42,7 +42,7 @@ const RECREATION_MAX: Duration = Duration::from_secs(10);
 /// Interval at which an incomplete start is tried again.
 const START_RETRY: Duration = Duration::from_secs(10);
 /// Time for which the package manager may keep a unit stopped.
-const UPDATE_MAX: Duration = Duration::from_secs(30 * 60);
+const UPDATE_MAX: Duration = Duration::from_mins(30);
 /// Number of lines of a failed container's log that are repeated in the agent's.
 const LOG_LINES: &str = "20";
 

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// Time-out of a call that needs little work. An engine may hang.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Time-out of a call that downloads, copies, or waits for an application.
-const LONG_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const LONG_TIMEOUT: Duration = Duration::from_hours(6);
 /// The variables that both a shell and a unit have.
 const UNIT_VARIABLES: [&str; 6] = ["HOME", "LANG", "LOGNAME", "PATH", "SHELL", "USER"];
 

@@ -1,6 +1,5 @@
 //! Prints a notice while a command retries, or while no node replies. JSON output has no notice.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -63,7 +62,7 @@ impl Waiting {
 
     /// Prints each next step once, as soon as it is known. Never returns: the future is dropped when the command ends.
     /// `timeout` is the command's time-out, if it has one.
-    pub async fn report(&self, timeout: Option<Duration>, output: &Output) -> Infallible {
+    pub async fn report(&self, timeout: Option<Duration>, output: &Output) -> ! {
         let end = timeout.map(humantime::format_duration);
         let end = end.map_or_else(String::new, |end| format!(" (gives up after {end}, see --timeout)"));
         let mut printed: Vec<Option<String>> = Vec::new();

@@ -19,7 +19,7 @@ use crate::plan::{Listing, Routes};
 const WRITERS_SKIPPED: u32 = 1 << 20;
 /// The former rules are lost, so nothing expires for ten years, unless a writer sets new ones.
 const RETENTION: Retention =
-    Retention { within: Some(Duration::from_secs(3650 * 24 * 3600)), hourly: 0, daily: 0, every: 0 };
+    Retention { within: Some(Duration::from_hours(10 * 365 * 24)), hourly: 0, daily: 0, every: 0 };
 /// Maximum number of damaged objects that are skipped at the end of the history.
 const DAMAGED_MAX: usize = 64;
 

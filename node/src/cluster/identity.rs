@@ -98,6 +98,8 @@ pub fn has_version_of(text: &str, level: Level) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use uuid::Uuid;
 
     use super::*;
@@ -133,9 +135,9 @@ mod tests {
     fn edited_newer_and_invalid_files_are_refused() {
         let text = identity().to_toml().unwrap();
         let edited = text.replace("node = 3", "node = 4");
-        assert!(matches!(Identity::from_toml(&edited), Err(IdentityError::Checksum)));
+        assert_matches!(Identity::from_toml(&edited), Err(IdentityError::Checksum));
         let newer = text.replace("version = 1", "version = 6");
-        assert!(matches!(Identity::from_toml(&newer), Err(IdentityError::Version(6))));
-        assert!(matches!(Identity::from_toml("version = "), Err(IdentityError::Damaged(_))));
+        assert_matches!(Identity::from_toml(&newer), Err(IdentityError::Version(6)));
+        assert_matches!(Identity::from_toml("version = "), Err(IdentityError::Damaged(_)));
     }
 }

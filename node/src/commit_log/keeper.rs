@@ -1,6 +1,5 @@
 //! A keeper's end of the connection from the writer of a commit log.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,12 +31,7 @@ pub async fn serve(logs: &Arc<Logs>, mut stream: Box<dyn Stream>, request: KeepL
     env.alone(serve).await;
 }
 
-async fn keep(
-    logs: &Arc<Logs>,
-    connection: &mut Connection,
-    request: KeepLog,
-    caller: &Caller,
-) -> Result<Infallible, Error> {
+async fn keep(logs: &Arc<Logs>, connection: &mut Connection, request: KeepLog, caller: &Caller) -> Result<!, Error> {
     let mut appending = Appending::create(logs, request).await?;
     loop {
         let exchange = async {

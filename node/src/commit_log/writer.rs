@@ -1,6 +1,5 @@
 //! The writer of a commit log: the owner's node, which passes each of the agent's records to all keepers.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -119,7 +118,7 @@ impl Writer {
         let _ = logs.reply(&mut agent, Err(error)).await;
     }
 
-    async fn run(&mut self, agent: &mut Connection) -> Result<Infallible, Error> {
+    async fn run(&mut self, agent: &mut Connection) -> Result<!, Error> {
         let logs = self.logs.clone();
         let mut head = self.request.head;
         loop {

@@ -21,7 +21,7 @@ const FAILED_MAX: usize = 4096;
 /// Maximum number of versions whose consecutive failures are counted.
 const FAILING_MAX: usize = 1 << 16;
 /// Time after a version's last failure at which its count is dropped. The version may no longer exist.
-const FAILING_TTL: Duration = Duration::from_secs(24 * 3600);
+const FAILING_TTL: Duration = Duration::from_hours(24);
 
 type Key = (SegmentId, Version);
 

@@ -17,7 +17,7 @@ const FAILURES_TO_RECORD: u32 = 2;
 /// Number of consecutive failures after which the node gives up on a segment for [`UPLOAD_PAUSE`].
 const FAILURES_TO_GIVE_UP: u32 = 5;
 /// Time after which a segment's failures are forgotten.
-const FORGET_AFTER: Duration = Duration::from_secs(24 * 3600);
+const FORGET_AFTER: Duration = Duration::from_hours(24);
 /// Maximum number of versions, and of segments, that are remembered.
 const ENTRIES_MAX: usize = 4096;
 

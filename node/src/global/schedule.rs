@@ -36,7 +36,7 @@ impl GlobalStorage {
             policy: self.limits.archive,
             layout: self.limits.layout,
             cursors: state.cursors.clone(),
-            me: Some(self.cluster.me()).filter(|_| mine),
+            me: mine.then_some(self.cluster.me()),
             most: STEPS_MAX,
             busy,
             failing,

@@ -12,7 +12,7 @@ use crate::env::Objects;
 
 /// The retention of a new history.
 const RETENTION_DEFAULT: Retention =
-    Retention { within: Some(Duration::from_secs(24 * 3600)), hourly: 0, daily: 7, every: 0 };
+    Retention { within: Some(Duration::from_hours(24)), hourly: 0, daily: 7, every: 0 };
 
 /// The store, the keys and the rules of a node's histories.
 #[derive(Clone)]

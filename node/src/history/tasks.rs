@@ -1,6 +1,5 @@
 //! The periodic work of one uploader. Its loops run side by side, so that a long upload delays no renewal.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,9 +28,9 @@ pub(super) async fn run(uploader: Arc<Uploader>) {
             biased;
             _ = uploader.node.cluster.stop.wait() => return,
             () = upload_until_idle(&uploader) => {}
-            never = keep_confirmed(&uploader) => match never {},
-            never = keep_compact(&uploader) => match never {},
-            never = keep_swept(&uploader) => match never {},
+            never = keep_confirmed(&uploader) => never,
+            never = keep_compact(&uploader) => never,
+            never = keep_swept(&uploader) => never,
         }
         uploader.compact().await;
         // This also confirms the last upload.
@@ -96,7 +95,7 @@ fn is_assigned(uploader: &Uploader) -> bool {
     chosen.is_none_or(|chosen| chosen == node.cluster.me())
 }
 
-async fn keep_confirmed(uploader: &Uploader) -> Infallible {
+async fn keep_confirmed(uploader: &Uploader) -> ! {
     let lease = uploader.node.setup.lease();
     loop {
         uploader
@@ -112,14 +111,14 @@ async fn keep_confirmed(uploader: &Uploader) -> Infallible {
     }
 }
 
-async fn keep_compact(uploader: &Uploader) -> Infallible {
+async fn keep_compact(uploader: &Uploader) -> ! {
     loop {
         uploader.extended.notified().await;
         uploader.compact().await;
     }
 }
 
-async fn keep_swept(uploader: &Uploader) -> Infallible {
+async fn keep_swept(uploader: &Uploader) -> ! {
     let clock = &uploader.node.env.clock;
     clock.sleep(FIRST_SWEEP_AFTER).await;
     loop {

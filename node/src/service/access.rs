@@ -28,7 +28,7 @@ const CONCURRENT_REQUESTS: usize = 64;
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);
 const SPREAD_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_millis(500));
 /// Time before a key's expiry from which health checks warn.
-const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 
 impl Service {
     pub(super) async fn add_key(&self, request: AddKey) -> Result<Issued, Error> {

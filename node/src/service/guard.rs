@@ -114,7 +114,7 @@ impl Service {
         let work = Box::pin(work);
         async move {
             let _share = self.enter(&asked)?;
-            let mut unfinished = Unfinished(Some((self, &asked)).filter(|_| asked.effect == Effect::Change));
+            let mut unfinished = Unfinished((asked.effect == Effect::Change).then_some((self, &asked)));
             let result = work.await.map_err(shortened);
             unfinished.0 = None;
             self.leave(&asked, result.as_ref().map(drop))?;

@@ -35,7 +35,6 @@ mod synced;
 mod targets;
 mod transfer;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -283,7 +282,7 @@ impl Save {
         let result = tokio::select! {
             biased;
             result = saved => result,
-            never = self.keep_name(target) => match never {},
+            never = self.keep_name(target) => never,
         };
         match &result {
             Ok(saved) => {
@@ -443,9 +442,9 @@ impl Save {
     }
 
     /// Refreshes the registration periodically, so that it does not expire before the first version is committed.
-    async fn keep_name(&self, target: Target) -> Infallible {
+    async fn keep_name(&self, target: Target) -> ! {
         if target.head != Version::NONE {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         // A registration by an earlier request may be about to expire.
         let mut delay = if target.new { REFRESH_NAME_EVERY } else { Duration::ZERO };

@@ -266,6 +266,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for End<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::AtomicUsize;
 
     use uuid::Uuid;
@@ -346,7 +347,7 @@ mod tests {
                 Err(Error::new(Code::Invalid, "no file"))
             }
         };
-        assert!(matches!(jobs.run(&env, id(1), "save".into(), refuse).await, Ok(Progress::Running { .. })));
+        assert_matches!(jobs.run(&env, id(1), "save".into(), refuse).await, Ok(Progress::Running { .. }));
         env.clock.sleep(POLL_GAP_MAX / 2).await;
         assert_eq!(jobs.run(&env, id(1), "save".into(), refuse).await.map_err(|e| e.code), Err(Code::Invalid));
     }

@@ -123,7 +123,7 @@ impl Default for Limits {
             repair_after: Duration::from_secs(600),
             repair_rate: 32 << 20,
             repair_transfers: 2,
-            scrub_period: Duration::from_secs(7 * 24 * 3600),
+            scrub_period: Duration::from_hours(7 * 24),
             scrub_rate: 32 << 20,
             archive: Policy::Background,
             layout: Layout::Plain,

@@ -132,7 +132,7 @@ impl Fetch<'_> {
             if let Some(Held { copy, until, .. }) = local {
                 // An unreferenced copy is as good as a new one until its receipt expires.
                 let receipt = Receipt { copy, node: self.transfers.cluster.me(), until };
-                let receipt = Some(receipt).filter(|_| !record.refers_to(copy));
+                let receipt = (!record.refers_to(copy)).then_some(receipt);
                 let sources = vec![(Some(self.transfers.cluster.me()), record.size)];
                 return Ok(Obtained { copy, receipt, sources, replaces });
             }

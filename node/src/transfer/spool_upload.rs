@@ -28,7 +28,7 @@ use crate::access::gate::caller::Caller;
 use crate::env::{ReadAt, Stream, is_transient};
 
 /// Maximum time for which a client can keep a file in the spool. A save that has opened it no longer needs it there.
-const HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
+const HOLD_MAX: Duration = Duration::from_hours(24);
 /// Number of [`Hold`] frames that a client sends within the idle time-out.
 const HOLDS_PER_IDLE: u32 = 3;
 

@@ -340,7 +340,7 @@ pub(super) fn config(name: Name, capture: Capture, rng: &SplitMix) -> AgentConfi
         last_save: Duration::from_secs(10),
         health_every: (rng.below(2) == 0).then_some(Duration::from_secs(2)),
         // The wall clocks of the machines are set by up to three hours.
-        fall_back: Duration::from_secs(24 * 3600),
+        fall_back: Duration::from_hours(24),
         hand_over_after: Some(seconds(6)),
         ..Settings::default()
     };

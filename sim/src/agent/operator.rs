@@ -88,7 +88,7 @@ impl Operator<'_> {
             Steer::RollBack => return Ok(self.roll_back(client).await),
             Steer::Maintenance => Rule::Maintenance(rng.below(2) == 0),
             Steer::Place => {
-                let prefer = Some(self.node()?).filter(|_| rng.below(2) == 0);
+                let prefer = (rng.below(2) == 0).then_some(self.node()?);
                 let never = Some(self.node()?).filter(|never| Some(never) != prefer.as_ref());
                 Rule::Placement(Placement { prefer, never: never.into_iter().collect() })
             }

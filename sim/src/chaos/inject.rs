@@ -27,7 +27,7 @@ const WRITES_MAX: u64 = 40;
 /// A failing log fails within this number of fsyncs.
 const FLUSHES_MAX: u64 = 30;
 /// Largest offset of a wall clock, and longest sleep of a machine.
-const OFF_MAX: Duration = Duration::from_secs(30 * 3600);
+const OFF_MAX: Duration = Duration::from_hours(30);
 /// Largest added latency of a slow link, in milliseconds.
 const SLOW_MAX_MS: u64 = 1_500;
 /// Highest loss rate of a lossy link, in percent.

@@ -134,8 +134,7 @@ impl Probe<'_> {
             18 => self.confirm_spent()?,
             19 => {
                 let segment = with_segment()?;
-                let far =
-                    Request { id: self.request().id, until: self.state.time.after(Duration::from_secs(90_000)) };
+                let far = Request { id: self.request().id, until: self.state.time.after(Duration::from_hours(25)) };
                 self.claim(segment.id, Epoch(FAR), segment.head, self.executor()?, far)
             }
             20 => {

@@ -75,7 +75,7 @@ impl Worker<'_> {
             Act::RemoveVersion => self.ask(&name, Ask::Remove { version: Some(some_version) }).await,
             Act::Pin => self.ask(&name, Ask::Pin { version: some_version }).await,
             Act::Unpin => {
-                let version = Some(some_version).filter(|_| self.rng.below(2) == 0);
+                let version = (self.rng.below(2) == 0).then_some(some_version);
                 self.ask(&name, Ask::Unpin { version }).await
             }
             Act::Watch => self.watch().await,
@@ -108,7 +108,7 @@ impl Worker<'_> {
             Some(previous) => {
                 let mut bytes = previous.to_vec();
                 let patch = random_patch(&self.rng, &mut bytes);
-                (bytes, Some(patch).filter(|_| guarded && self.rng.below(2) == 0))
+                (bytes, (guarded && self.rng.below(2) == 0).then_some(patch))
             }
             None => (self.bytes(request), None),
         };
@@ -124,7 +124,7 @@ impl Worker<'_> {
             Some(patch) => patches::file_of(&patch, &bytes)?,
             None => bytes,
         };
-        let spool_file = Some(file_of(request)).filter(|_| self.rng.below(REMOTE_EVERY) > 0);
+        let spool_file = (self.rng.below(REMOTE_EVERY) > 0).then_some(file_of(request));
         // No application runs on a machine that is off.
         if spool_file.as_ref().is_some_and(|file| !machine.is_on() || machine.disk.write_spool(file, &bytes).is_err())
         {
@@ -136,7 +136,7 @@ impl Worker<'_> {
             replicas: [2, 2, 1, 1, 0, 3].get(self.rng.index(6)).copied().unwrap_or(2),
             ack,
             keep: 1 + u32::try_from(self.rng.below(4))?,
-            if_version: Some(known.head).filter(|_| parent.is_some() || guarded && self.rng.below(2) == 0),
+            if_version: (parent.is_some() || guarded && self.rng.below(2) == 0).then_some(known.head),
             epoch: Some(known.epoch).filter(|epoch| guarded && *epoch != Epoch::default()),
         };
         self.desk

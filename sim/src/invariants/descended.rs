@@ -14,8 +14,7 @@ pub fn violation(name: &Name, versions: &[(Version, Vec<u64>)], pinned: &BTreeSe
     let may_be_displaced = |version| pinned.len() >= SAFETY_PINS_MAX && pinned.last() > Some(version);
     // A rollback to a version ends its pin.
     let is_continued = |version, steps| versions.iter().any(|later| later.0 > version && later.1.starts_with(steps));
-    versions.windows(2).find_map(|pair| {
-        let [(version, before), (next, _)] = pair else { return None };
+    versions.array_windows().find_map(|[(version, before), (next, _)]| {
         let is_lost = !pinned.contains(version) && !is_continued(*version, before) && !may_be_displaced(version);
         is_lost.then(|| {
             format!(

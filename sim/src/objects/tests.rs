@@ -1,5 +1,7 @@
 //! Tests of the object store's contents, their visibility, and each fault.
 
+use std::assert_matches;
+
 use cairn_node::env::Objects as _;
 use futures::TryStreamExt as _;
 use tokio::time::sleep;
@@ -110,16 +112,16 @@ async fn fault_affects_its_machines_until_it_is_cleared() {
     let (one, other) = (store.open("n1"), store.open("n2"));
     put(&one, KEY, b"bytes").await.unwrap();
     store.fail(Some("n1"), Fault::Down);
-    assert!(matches!(one.size(KEY).await, Err(ObjectError::Failed(_))));
+    assert_matches!(one.size(KEY).await, Err(ObjectError::Failed(_)));
     assert_eq!(other.size(KEY).await, Ok(5));
     store.fail(None, Fault::Denied);
-    assert!(matches!(other.delete(KEY).await, Err(ObjectError::Denied(_))));
+    assert_matches!(other.delete(KEY).await, Err(ObjectError::Denied(_)));
     assert!(matches!(one.size(KEY).await, Err(ObjectError::Failed(_))), "a machine's own fault takes precedence");
     store.clear_faults();
     store.fail(None, Fault::Gone);
     assert_eq!(one.size(KEY).await, Err(ObjectError::Missing));
     assert_eq!(listed(&one, "a/objects").await, []);
-    assert!(matches!(one.create("a/b", Bytes::new()).await, Err(ObjectError::Failed(_))));
+    assert_matches!(one.create("a/b", Bytes::new()).await, Err(ObjectError::Failed(_)));
     assert!(put(&one, KEY, b"other").await.is_err());
     store.clear_faults();
     assert_eq!(one.read(KEY, 0..5).await.unwrap(), b"bytes"[..]);

@@ -42,9 +42,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     let state = cluster
         .until("the same state everywhere", || {
             let states: Option<Vec<_>> = cluster.machines().iter().map(|m| Some(m.view()?.state)).collect();
-            let same = |states: &Vec<State>| {
-                states.windows(2).all(|pair| matches!(pair, [a, b] if a.revision == b.revision))
-            };
+            let same = |states: &Vec<State>| states.array_windows().all(|[a, b]| a.revision == b.revision);
             states.filter(same)?.pop()
         })
         .await?;

@@ -67,7 +67,7 @@ pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
         until_backed_up(&cluster, former, known.revision).await?;
     }
     let left = lose_all(&cluster, former).await?;
-    let named = Some(former).filter(|_| cluster.rng.below(2) == 0);
+    let named = (cluster.rng.below(2) == 0).then_some(former);
     let of = if whole { BackupOf::Stored(named) } else { BackupOf::Manifests(named) };
     let backup = fetch(&cluster, of).await.with_context(|| format!("{of:?}"))?;
     // A superseded version may have been archived at the last moment, so there may be more than expected.

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 
 /// Duration of the save. Longer than a receipt is valid, and than a name may exist without a version.
-const LASTS: Duration = Duration::from_secs(2 * 3600);
+const LASTS: Duration = Duration::from_hours(2);
 
 pub(super) async fn play(cluster: Cluster) -> anyhow::Result<()> {
     ensure!(LASTS > COMMIT_WINDOW.max(REGISTRATION_TTL));

@@ -134,7 +134,7 @@ async fn join(client: &Client, machine: &Machine, keys: NodeKeys) -> Result<Admi
     let profile = machine.profile().map_err(|error| Error::new(Code::Invalid, error.to_string()))?;
     let incarnation = machine.incarnation();
     let is_first_release = machine.supports() == Level::FIRST;
-    let mut request = Join::new(incarnation, profile, Some(keys).filter(|_| !is_first_release), client.wait_in_all());
+    let mut request = Join::new(incarnation, profile, (!is_first_release).then_some(keys), client.wait_in_all());
     if is_first_release {
         request.supports = Level::FIRST;
     }

@@ -223,6 +223,7 @@ mod hex {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::PathBuf;
 
     use uuid::Uuid;
@@ -287,7 +288,7 @@ mod tests {
         assert!(Manifest::decode(&vec![b'{'; MANIFEST_BYTES_MAX + 1]).is_err());
         let body = r#"{"format":3,"what":"ever"}"#;
         let newer = format!("{body}\n{{\"blake3\":\"{}\"}}\n", Digest::of(body.as_bytes()));
-        assert!(matches!(Manifest::decode(newer.as_bytes()), Err(ManifestError::Newer(3))));
+        assert_matches!(Manifest::decode(newer.as_bytes()), Err(ManifestError::Newer(3)));
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl TableTracker {
     fn changed_units(&self, size: u64, changed: impl Iterator<Item = Range<u64>>) -> Vec<u64> {
         let (old, unit) = (self.table.size(), UNIT_BYTES as u64);
         // The last block gets another length, and the only block of a version is hashed unlike the first of several.
-        let resized = Some(old.min(size).saturating_sub(1)..size.max(1)).filter(|_| old != size);
+        let resized = (old != size).then_some(old.min(size).saturating_sub(1)..size.max(1));
         let changed = changed.map(|bytes| bytes.start..bytes.end.min(size)).filter(|bytes| !bytes.is_empty());
         let units: BTreeSet<u64> =
             changed.chain(resized).flat_map(|bytes| bytes.start / unit..bytes.end.div_ceil(unit)).collect();

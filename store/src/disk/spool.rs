@@ -29,7 +29,7 @@ const LOCKED_WITHIN: Duration = Duration::from_secs(2);
 /// Minimum age of other files.
 const LEFT_AFTER: Duration = Duration::from_secs(3600);
 /// Minimum age of all files on a file system without locks.
-const LEFT_WITHOUT_LOCKS: Duration = Duration::from_secs(24 * 3600);
+const LEFT_WITHOUT_LOCKS: Duration = Duration::from_hours(24);
 
 impl Disk {
     /// Removes the files that dead clients left in the spool. Returns their number.

@@ -297,7 +297,7 @@ impl<'a> Planner<'a> {
     fn tier_of(&self, of: &Case) -> Option<TierId> {
         let object = self.rule.archives.get(&of.segment)?.objects.get(&of.version)?;
         let reached = self.sites.values().any(|site| site.tier == Some(object.tier) && site.candidate.up);
-        Some(object.tier).filter(|_| object.state == CopyState::Durable && reached)
+        (object.state == CopyState::Durable && reached).then_some(object.tier)
     }
 
     /// Chooses the target for a new copy. A node whose copy is missing comes first. Otherwise placement decides as

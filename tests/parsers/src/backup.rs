@@ -1,5 +1,7 @@
 //! Fuzz target for metadata backups, which `cairn meta` reads from untrusted files.
 
+use std::assert_matches;
+
 use cairn_store::meta::{Backup, RestoreStep, State};
 
 use crate::snapshot::STATE_V8;
@@ -23,8 +25,8 @@ fn read(bytes: &[u8]) {
     assert_eq!(backup.attribute_batches().flatten().count(), backup.state.attributes.len());
     // Restoring any backup yields a `Begin` step, the segments, and an `End` step.
     let steps: Vec<RestoreStep> = backup.steps().expect("a decoded backup has a cluster id").collect();
-    assert!(matches!(steps.first(), Some(RestoreStep::Begin { .. })));
-    assert!(matches!(steps.last(), Some(RestoreStep::End { .. })));
+    assert_matches!(steps.first(), Some(RestoreStep::Begin { .. }));
+    assert_matches!(steps.last(), Some(RestoreStep::End { .. }));
     let segments = steps.iter().map(|step| match step {
         RestoreStep::Segments { segments, .. } => segments.len(),
         RestoreStep::Begin { .. } | RestoreStep::Archives { .. } | RestoreStep::End { .. } => 0,

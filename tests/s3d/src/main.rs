@@ -15,7 +15,6 @@ mod faults;
 mod paced;
 mod strict;
 
-use std::convert::Infallible;
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -70,7 +69,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> ExitCode {
     match serve(Args::parse()).await {
-        Ok(never) => match never {},
+        Ok(never) => never,
         Err(error) => {
             // There is nowhere to report a failed write to stderr.
             let _ = writeln!(std::io::stderr(), "s3d: {error}");
@@ -80,7 +79,7 @@ async fn main() -> ExitCode {
 }
 
 /// Serves requests until the process is killed.
-async fn serve(args: Args) -> Result<Infallible, StdError> {
+async fn serve(args: Args) -> Result<!, StdError> {
     let files = FileSystem::new(&args.dir).map_err(|error| format!("{}: {error:?}", args.dir.display()))?;
     let mut builder = if args.raw {
         S3ServiceBuilder::new(files)

@@ -1,6 +1,5 @@
 //! Ends a run of `cargo test` with the list of what it has skipped.
 
-#[expect(clippy::print_stdout, reason = "the list is the result")]
 fn main() -> std::io::Result<()> {
     // Other tools parse the reply to `--list`.
     if !std::env::args().any(|word| word == "--list") {

@@ -302,8 +302,7 @@ impl Client {
         self.thread.take().map(JoinHandle::join);
         let replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
         let mut wrong = Vec::new();
-        for pair in replies.windows(2) {
-            let (one, next) = (pair[0], pair[1]);
+        for &[one, next] in replies.array_windows() {
             // With a single client, each count must be the previous one plus 1. Otherwise an acknowledged increment
             // was lost or applied twice.
             if next.count != one.count + 1 {

@@ -159,7 +159,7 @@ impl Proxy {
         let fragile = Seaweed::FRAGILE.as_bytes();
         if self.flips.load(Ordering::SeqCst) > 0
             && let Some(at) = bytes.windows(fragile.len()).position(|window| window == fragile)
-            && self.flips.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+            && self.flips.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
         {
             bytes[at] ^= 1;
         }

@@ -1,5 +1,6 @@
 //! A machine without a node saves by uploading to one. A mount namespace hides the nodes' directories from it.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -248,7 +249,7 @@ async fn begin(user: &User, node: &Machine, size: u64) -> (Box<dyn Stream>, Uplo
 /// Uploads the bytes `state`, and claims that they have the digest of `claimed`.
 async fn finish(user: &User, node: &Machine, claimed: &[u8]) -> (Box<dyn Stream>, UploadDone) {
     let (mut stream, _) = begin(user, node, 5).await;
-    assert!(matches!(wire::receive(&mut stream).await.unwrap(), Ask::Bytes(_)));
+    assert_matches!(wire::receive(&mut stream).await.unwrap(), Ask::Bytes(_));
     stream.write_all(b"state").await.unwrap();
     stream.flush().await.unwrap();
     assert_eq!(wire::receive::<Ask>(&mut stream).await.unwrap(), Ask::End);

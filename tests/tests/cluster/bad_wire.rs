@@ -1,5 +1,6 @@
 //! Invalid input on any port uses few resources, does not crash the node and does not block other clients.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -443,7 +444,7 @@ fn push_with_invalid_or_false_holes_leaves_no_files() {
     let mut socket = begin(vec![0..2, 8..10]);
     assert_eq!(receive::<PushAnswer>(socket.as_mut()), Some(PushAnswer(Ok(()))));
     let table = table_of(&[1; 10]);
-    assert!(matches!(receive(socket.as_mut()), Some(Ask::Bytes(ranges)) if ranges.len() == 1 && ranges[0] == (2..8)));
+    assert_matches!(receive(socket.as_mut()), Some(Ask::Bytes(ranges)) if ranges.len() == 1 && ranges[0] == (2..8));
     send(socket.as_mut(), &[1; 6]);
     assert_eq!(receive(socket.as_mut()), Some(Ask::End));
     send(socket.as_mut(), &frame(&Sealed { digest: table.digest(), table: 32, time: LogTime(0) }));

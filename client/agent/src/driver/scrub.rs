@@ -10,7 +10,6 @@
 //! The verification alternates with the loads in short steps, and ends with the standby, so no takeover waits for it.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::api::apps::Verification;
@@ -119,12 +118,12 @@ impl<'a, H: Host> Scrubber<'a, H> {
     }
 
     /// Verifies the files whenever that is due, for as long as the agent stands by.
-    pub(super) async fn run(&self) -> Infallible {
+    pub(super) async fn run(&self) -> ! {
         let mut verified_for = None;
         loop {
             let order = tokio::select! {
                 order = self.until_move(verified_for) => order,
-                never = self.scrub_periodically() => match never {},
+                never = self.scrub_periodically() => never,
             };
             self.agent.move_ordered_in.set(Some(*self.epoch.borrow()));
             self.agent.host.report_verification(Verification { order: Some(order), is_done: false });
@@ -153,7 +152,7 @@ impl<'a, H: Host> Scrubber<'a, H> {
         }
     }
 
-    async fn scrub_periodically(&self) -> Infallible {
+    async fn scrub_periodically(&self) -> ! {
         sleep(PACE_FIRST).await;
         loop {
             let Ok(pace) = self.agent.situation(false).await.map(|situation| situation.scrub.unwrap_or_default())

@@ -1,7 +1,5 @@
 //! The waits that last for as long as the machine is in a certain phase.
 
-use std::convert::Infallible;
-
 use cairn_client_requests::connection::Client;
 use cairn_store::id::RequestId;
 
@@ -36,7 +34,7 @@ pub(super) struct Watches<'a, H> {
     relocation: Option<Relocation>,
     better_standby: Slot<'a, Task>,
     replacement: Slot<'a, ()>,
-    scrubbing: Slot<'a, Infallible>,
+    scrubbing: Slot<'a, !>,
 }
 
 impl<'a, H: Host> Watches<'a, H> {
@@ -98,7 +96,7 @@ impl<'a, H: Host> Watches<'a, H> {
             deputy = self.deputy.next() => Finding::Deputy(deputy),
             task = self.better_standby.next() => Finding::BetterStandby(task),
             () = self.replacement.next() => Finding::NodeReplaced,
-            never = self.scrubbing.next() => match never {},
+            never = self.scrubbing.next() => never,
         }
     }
 }

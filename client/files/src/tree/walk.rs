@@ -168,7 +168,8 @@ impl OpenDirectory {
             found.follow()?;
         }
         let kind = found.kind();
-        Ok(Some(found).filter(|_| kind != FileType::Socket && !selection.excludes(path, kind == FileType::Directory)))
+        let is_selected = kind != FileType::Socket && !selection.excludes(path, kind == FileType::Directory);
+        Ok(is_selected.then_some(found))
     }
 }
 

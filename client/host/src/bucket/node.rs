@@ -1,7 +1,6 @@
 //! The node that a command starts for itself. It has only copies, so its directory can be deleted between two runs.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::io::{self, BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -155,7 +154,7 @@ impl EmbeddedNode {
     }
 
     /// Starts the node again whenever it has exited.
-    pub async fn keep_running(&self) -> Infallible {
+    pub async fn keep_running(&self) -> ! {
         loop {
             sleep(RESTART_INTERVAL).await;
             if !self.is_running() {

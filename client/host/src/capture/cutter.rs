@@ -160,7 +160,7 @@ impl Cutter {
         let survey = mirror.survey().clone();
         self.last = result.is_ok().then(|| mirror.fingerprint());
         // A full spool needs the mirror's space for a plain copy.
-        self.mirror = Some(mirror).filter(|_| !matches!(result, Err(CutFailure::Scan(Dropped::Store(_)))));
+        self.mirror = (!matches!(result, Err(CutFailure::Scan(Dropped::Store(_))))).then_some(mirror);
         self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(dir)));
         match result {
             Ok(()) => Ok(survey),

@@ -25,7 +25,10 @@ impl StateReader {
             let suspects = Suspects::find(&source, &pauser.processes(), launched)?;
             // A cut must not pause the command at the same time.
             let history = reader.history();
-            let _cutter = Some(lock(&history.cutter)).filter(|_| !is_cancelled())?;
+            let _cutter = lock(&history.cutter);
+            if is_cancelled() {
+                return None;
+            }
             let limit = reader.setup.pause_max;
             let watch = |_: &[_]| suspects.watch(limit / 2);
             reader.setup.paused.count(limit, || pauser.pause(limit, watch)).0.ok()?

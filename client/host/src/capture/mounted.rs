@@ -5,7 +5,6 @@
 
 mod bypasses;
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -207,7 +206,7 @@ impl MountedState {
     }
 
     /// Audits the files below the mount, whatever the interval of the saves is.
-    pub(crate) async fn keep_auditing(self: &Arc<Self>) -> Infallible {
+    pub(crate) async fn keep_auditing(self: &Arc<Self>) -> ! {
         loop {
             tokio::time::sleep(AUDIT_INTERVAL).await;
             let state = Arc::clone(self);

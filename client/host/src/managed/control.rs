@@ -36,7 +36,7 @@ use crate::signals::Signals;
 /// Maximum number of concurrent requests. Others wait.
 const REQUESTS_MAX: usize = 16;
 /// Upper limit on the time-out of an order.
-const WITHIN_MAX: Duration = Duration::from_secs(24 * 3600);
+const WITHIN_MAX: Duration = Duration::from_hours(24);
 /// Longest time that a start or a demotion waits for the newest version.
 const COPY_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the machine to cancel an order.

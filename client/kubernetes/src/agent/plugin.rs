@@ -3,7 +3,6 @@
 //! The agent writes one [`Notice`] per line, and the plugin one [`Request`].
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::time::Duration;
@@ -145,7 +144,7 @@ impl Plugin {
     }
 
     /// Must run in the same task as the machine, so that the heartbeats stop with it.
-    pub(super) async fn send_heartbeats(&self) -> Infallible {
+    pub(super) async fn send_heartbeats(&self) -> ! {
         loop {
             self.send(&Notice::Heartbeat);
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;

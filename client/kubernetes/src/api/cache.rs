@@ -1,7 +1,6 @@
 //! A collection in memory. It is listed once and then watched, so an idle cluster costs the API server almost nothing.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +51,7 @@ impl<T: Resource> Cache<T> {
     }
 
     /// Keeps the cache up to date.
-    pub(crate) async fn follow(&self, api: &Api) -> Infallible {
+    pub(crate) async fn follow(&self, api: &Api) -> ! {
         let mut version = String::new();
         let mut retry = RETRY;
         loop {

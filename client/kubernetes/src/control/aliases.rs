@@ -4,7 +4,6 @@
 //! records the name of each volume's current claim as the alias of its history, together with its size.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use cairn_client_protocol::api::history::SetAlias;
@@ -23,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time for which a failure is not reported, because another host may be writing the same alias.
 const QUIET_WAIT: Duration = Duration::from_secs(15);
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     let mut attempts = Attempts::default();
     let mut recorded: BTreeMap<String, (SetAlias, Instant)> = BTreeMap::new();
     loop {

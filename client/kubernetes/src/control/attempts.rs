@@ -1,7 +1,6 @@
 //! The back-off for objects that still need work after an attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
@@ -59,11 +58,7 @@ impl Attempts {
 }
 
 /// Repeats `work` for each object while it `is_pending`. A slow object does not hold up the others.
-pub(super) async fn for_each<T: Resource>(
-    cache: &Cache<T>,
-    is_pending: fn(&T) -> bool,
-    work: impl AsyncFn(&T),
-) -> Infallible {
+pub(super) async fn for_each<T: Resource>(cache: &Cache<T>, is_pending: fn(&T) -> bool, work: impl AsyncFn(&T)) -> ! {
     let attempt = async |object: T| {
         work(&object).await;
         object

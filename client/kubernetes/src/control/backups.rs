@@ -1,6 +1,5 @@
 //! Warns of the claims that would not get their data back although their class says so, or that wait for their files.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Code;
@@ -16,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Age of a save from which its missing upload is reported.
 const LAG_MAX: Duration = Duration::from_secs(600);
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     loop {
         let all = context.volumes.objects().await;
         for volume in all.values() {

@@ -1,7 +1,6 @@
 //! The clients and caches that the control loops share.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::api::upgrade::ShowLevel;
@@ -54,7 +53,7 @@ impl<'a> Context<'a> {
     }
 
     /// Keeps the caches up to date.
-    pub(super) async fn follow(&self) -> Infallible {
+    pub(super) async fn follow(&self) -> ! {
         tokio::select! {
             never = self.claims.follow(self.api) => never,
             never = self.classes.follow(self.api) => never,

@@ -1,7 +1,5 @@
 //! Raises the size of a volume to that of its claim. The volume's host follows it, so the pod keeps running.
 
-use std::convert::Infallible;
-
 use serde_json::json;
 
 use super::attempts::for_each;
@@ -11,7 +9,7 @@ use crate::events::Event;
 use crate::objects::Claim;
 use crate::room;
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     for_each(&context.claims, Claim::must_grow, async |claim| {
         if let Err(error) = expand(context, claim).await {
             context

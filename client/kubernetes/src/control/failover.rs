@@ -11,7 +11,6 @@ mod kubelet;
 mod plan;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use cairn_client_protocol::api::{self, NodeState};
@@ -45,7 +44,7 @@ struct Outage {
     readings: Readings,
 }
 
-pub(super) async fn run(context: &Context<'_>, may_evict: bool) -> Infallible {
+pub(super) async fn run(context: &Context<'_>, may_evict: bool) -> ! {
     let mut outages: BTreeMap<String, Outage> = BTreeMap::new();
     loop {
         let hosts = context.hosts.objects().await;

@@ -1,7 +1,5 @@
 //! Keeps the hosts in Kubernetes in step with Cairn's members.
 
-use std::convert::Infallible;
-
 use cairn_client_protocol::api::{NodeInfo, NodeState};
 use cairn_client_terminal::report::Report;
 use cairn_store::id::NodeId;
@@ -35,7 +33,7 @@ fn plan(host: &Host, member: Option<(NodeId, NodeState)>) -> Option<Change> {
     }
 }
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     let mut attempts = Attempts::default();
     loop {
         // Read the hosts first: the members are then at least as new as any label or taint.

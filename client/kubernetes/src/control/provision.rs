@@ -6,8 +6,6 @@
 mod backup;
 mod source;
 
-use std::convert::Infallible;
-
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 use serde_json::{Value, json};
@@ -35,7 +33,7 @@ struct Filled {
     capacity: Option<Storage>,
 }
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     for_each(&context.claims, needs_volume, async |claim| {
         if let Err(report) = provision(context, claim).await {
             context.kube.on_claim(&claim.metadata.reference(), Event::failure("ProvisioningFailed", &report));

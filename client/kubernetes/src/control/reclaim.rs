@@ -3,7 +3,6 @@
 //! Kubernetes keeps a claim while a pod uses it, and Cairn keeps a segment while it is leased. The data of a static
 //! volume is never deleted, and neither is a version that an operator has pinned. A volume outlives its pending copies.
 
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use cairn_client_protocol::api::{self, Code};
@@ -22,7 +21,7 @@ use crate::pending_copies;
 /// Time for which a failed deletion is not reported, because the volume's last save may still be running.
 const QUIET_WAIT: Duration = Duration::from_secs(20);
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     let mut attempts = Attempts::default();
     loop {
         let claims = context.claims.objects().await;

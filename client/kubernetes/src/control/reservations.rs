@@ -5,7 +5,6 @@
 //! also if only its driver is gone and the lease has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use cairn_client_protocol::api::NodeState;
 use serde_json::{Map, Value, json};
@@ -22,7 +21,7 @@ const LEASES_PER_PASS: usize = 8;
 /// The host of each volume that is in use, by the volume's label.
 type Reservations<'a> = BTreeMap<&'a str, &'a str>;
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     let mut leases = Leases::default();
     loop {
         // Read the hosts first: a patch then fails if another voter has acted on a newer view meanwhile.

@@ -2,7 +2,6 @@
 //!
 //! A snapshot is a name of its own, so it outlives its claim and is not subject to the volume's retention.
 
-use std::convert::Infallible;
 use std::time::SystemTime;
 
 use cairn_client_terminal::report::Report;
@@ -52,7 +51,7 @@ fn handle(Content { spec, status, .. }: &Content) -> String {
     known.cloned().unwrap_or_else(|| names::snapshot_of(namespace, name, uid))
 }
 
-pub(super) async fn run(context: &Context<'_>) -> Infallible {
+pub(super) async fn run(context: &Context<'_>) -> ! {
     let work = async |content: &Content| {
         if let Err(report) = serve(context, content).await {
             record_failure(context, content, &report).await;

@@ -1,7 +1,6 @@
 //! The plugin's part in stopping a volume's pods. A guard has no access to Kubernetes, and may itself be killed.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -27,7 +26,7 @@ pub(super) struct Evictions<'a> {
 
 impl Evictions<'_> {
     /// Deletes each evicted pod, so that its controller replaces it.
-    pub(super) async fn keep_deleting(&self) -> Infallible {
+    pub(super) async fn keep_deleting(&self) -> ! {
         // The announced pods, and whether each is deleted.
         let mut known: BTreeMap<String, bool> = BTreeMap::new();
         loop {
@@ -72,7 +71,7 @@ impl Evictions<'_> {
     }
 
     /// Thaws pods that have no guard, and keeps fenced pods down. With `fencing`, enforces a dead guard's deadline.
-    pub(super) async fn stand_in_for_guard(&self, fencing: bool) -> Infallible {
+    pub(super) async fn stand_in_for_guard(&self, fencing: bool) -> ! {
         let dir = &self.pods.dir;
         let uses_volume = |pod: &Pod| target::is_mounted(&pod.target).unwrap_or(true);
         loop {

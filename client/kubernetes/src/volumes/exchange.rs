@@ -3,7 +3,6 @@
 //! The host reads the size and the requests for saves from it. It writes the completed saves, and its own name while it has
 //! the volume's pods. No step waits for a save, and a change that fails is repeated in the next pass.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::lease::Moment;
@@ -26,7 +25,7 @@ pub(super) fn size_of(kube: &Kubernetes, name: &Name) -> Option<u64> {
     user_of(name.as_str(), volumes.values())?.spec.capacity.bytes()
 }
 
-pub(crate) async fn run(volumes: &Volumes) -> Infallible {
+pub(crate) async fn run(volumes: &Volumes) -> ! {
     let kube = &volumes.shared.kube;
     loop {
         let all = kube.volumes().objects().await;

@@ -1,6 +1,5 @@
 //! Measures a volume for the kubelet's statistics, and warns while there is still room to save it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_files::tree::Usage;
@@ -21,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(20);
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-pub(super) async fn keep_measuring(Supervisor { shared, spec, pods, condition }: &Supervisor) -> Infallible {
+pub(super) async fn keep_measuring(Supervisor { shared, spec, pods, condition }: &Supervisor) -> ! {
     let client = Client::new(shared.endpoints.clone(), REQUEST_TIMEOUT);
     let mut changes = condition.subscribe();
     loop {

@@ -2,7 +2,6 @@
 //! An agent does that itself, but it leaves with its volume.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,7 +20,7 @@ const REPORTED_MAX: usize = 64;
 /// The status file for each path.
 type Reported = BTreeMap<PathBuf, StatusFile>;
 
-pub(crate) async fn keep_reporting(volumes: &Volumes) -> Infallible {
+pub(crate) async fn keep_reporting(volumes: &Volumes) -> ! {
     let client = volumes.shared.local_node(SEARCH_INTERVAL);
     let mut reported = Reported::new();
     loop {

@@ -5,7 +5,6 @@
 //! with a fence and a save. Only then does it complete the deletion, because a drain waits for nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use crate::objects::{Host, ObjectRef, Pod};
 /// Interval at which a driver with volumes reads its host's state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) async fn keep_moving(volumes: &Volumes, host: &str) -> Infallible {
+pub(crate) async fn keep_moving(volumes: &Volumes, host: &str) -> ! {
     loop {
         sleep(CHECK_INTERVAL).await;
         if let Err(error) = pass(volumes, host).await {

@@ -1,7 +1,6 @@
 //! Deletes the saved files and the directories of volumes that have left this host.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -14,10 +13,10 @@ use crate::agent::directory::VolumeDir;
 /// Time for which saved files wait for a pod that restarts here.
 const CACHED_MAX: Duration = Duration::from_secs(300);
 /// Time for which a vacant directory is kept. Its mark lets the next agent here remove the pins of the last one.
-const VACANT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const VACANT_MAX: Duration = Duration::from_hours(7 * 24);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) async fn keep_pruning(volumes: &Volumes) -> Infallible {
+pub(crate) async fn keep_pruning(volumes: &Volumes) -> ! {
     loop {
         let objects = volumes.shared.kube.volumes().objects().await;
         let bound = objects.values().filter(|volume| volume.bound_claim().is_some());

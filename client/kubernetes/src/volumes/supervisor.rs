@@ -84,9 +84,9 @@ impl Supervisor {
         let evictions = Evictions { shared: &self.shared, spec: &self.spec, pods: &self.pods };
         tokio::select! {
             () = self.run_agents() => {}
-            never = meter::keep_measuring(&self) => match never {},
-            never = evictions.keep_deleting() => match never {},
-            never = evictions.stand_in_for_guard(self.shared.fencing) => match never {},
+            never = meter::keep_measuring(&self) => never,
+            never = evictions.keep_deleting() => never,
+            never = evictions.stand_in_for_guard(self.shared.fencing) => never,
         }
     }
 

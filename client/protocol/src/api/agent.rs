@@ -96,7 +96,7 @@ pub struct ScrubPace {
 
 impl Default for ScrubPace {
     fn default() -> Self {
-        Self { period: Duration::from_secs(7 * 24 * 3600), rate: 32 << 20 }
+        Self { period: Duration::from_hours(7 * 24), rate: 32 << 20 }
     }
 }
 

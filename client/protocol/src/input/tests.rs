@@ -60,7 +60,7 @@ fn capital_m_keeps_its_meaning_and_is_echoed() {
     assert_eq!(time::reading("30M ago").as_deref(), Some(months));
     assert_eq!(duration::reading("1H30M").as_deref(), Some("1H30M is read as 1h 30m"));
     assert_eq!(["30m", "30MS", "3months", "M"].map(duration::reading), [None, None, None, None]);
-    let refusal = duration::within("30M", Duration::from_secs(1)..=Duration::from_secs(86_400));
+    let refusal = duration::within("30M", Duration::from_secs(1)..=Duration::from_hours(24));
     assert_eq!(refusal, Err(format!("expected a duration from 1s to 1d ({months})")));
 }
 

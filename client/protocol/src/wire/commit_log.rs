@@ -119,6 +119,8 @@ impl LogRecord {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -127,8 +129,8 @@ mod tests {
             LogRecord::receive(&mut bytes, Append { length, checksum: crc32c::crc32c(b"abc") }).await
         };
         assert_eq!(receive(3, b"abcd").await.unwrap().message, LogRecord::new(b"abc").unwrap().message);
-        assert!(matches!(receive(3, b"abd").await, Err(WireError::Checksum)));
-        assert!(matches!(receive(4, b"abc").await, Err(WireError::Io(_))));
-        assert!(matches!(receive(RECORD_BYTES_MAX + 1, b"abc").await, Err(WireError::Body(_))));
+        assert_matches!(receive(3, b"abd").await, Err(WireError::Checksum));
+        assert_matches!(receive(4, b"abc").await, Err(WireError::Io(_)));
+        assert_matches!(receive(RECORD_BYTES_MAX + 1, b"abc").await, Err(WireError::Body(_)));
     }
 }

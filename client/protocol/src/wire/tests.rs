@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 use uuid::Uuid;
 
@@ -57,20 +59,20 @@ fn the_frames_of_a_transfer_are_frozen() {
 #[test]
 fn wrong_kind_protocol_and_magic_give_distinct_errors() {
     let good = sent(&Greeting::Client);
-    assert!(matches!(received::<Welcome>(&good), Err(WireError::Kind { found: 1, wanted: 2 })));
+    assert_matches!(received::<Welcome>(&good), Err(WireError::Kind { found: 1, wanted: 2 }));
     let mut other = good.clone();
     other[4] = 9;
-    assert!(matches!(received::<Greeting>(&other), Err(WireError::Protocol(9))));
-    assert!(matches!(received::<Greeting>(b"HTTP/1.1 400 Bad Request"), Err(WireError::Magic)));
-    assert!(matches!(received::<Greeting>(&good[..HEADER_BYTES]), Err(WireError::Io(_))));
+    assert_matches!(received::<Greeting>(&other), Err(WireError::Protocol(9)));
+    assert_matches!(received::<Greeting>(b"HTTP/1.1 400 Bad Request"), Err(WireError::Magic));
+    assert_matches!(received::<Greeting>(&good[..HEADER_BYTES]), Err(WireError::Io(_)));
 }
 
 #[test]
 fn excessive_length_is_rejected_before_allocation() {
     let mut bytes = sent(&Greeting::Client);
     bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
-    assert!(matches!(received::<Greeting>(&bytes), Err(WireError::TooLong(u32::MAX))));
-    assert!(matches!(encode(Kind::Snapshot, &vec![0; BODY_BYTES_MAX + 1]), Err(WireError::TooLong(_))));
+    assert_matches!(received::<Greeting>(&bytes), Err(WireError::TooLong(u32::MAX)));
+    assert_matches!(encode(Kind::Snapshot, &vec![0; BODY_BYTES_MAX + 1]), Err(WireError::TooLong(_)));
     assert!(encode(Kind::Snapshot, &vec![0; BODY_BYTES_MAX]).is_ok());
 }
 

@@ -1,6 +1,5 @@
 //! Spare endpoints: the other nodes through which an agent keeps its lease and hands over while its own node is down.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cairn_client_protocol::api::upgrade::ShowLevel;
@@ -24,9 +23,9 @@ const REFRESH_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Durat
 impl Client {
     /// Keeps learning the endpoints of other nodes than `home`, for this resident client and for those that
     /// [`Client::with_timeout`] makes from it. A client with several endpoints uses only those.
-    pub async fn learn_endpoints(&self, home: &NodeName) -> Infallible {
+    pub async fn learn_endpoints(&self, home: &NodeName) -> ! {
         if self.endpoints().len() > 1 {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         let mut backoff = REFRESH_BACKOFF;
         loop {

@@ -113,7 +113,7 @@ impl Route {
                 }
                 None => {
                     // A storage node after an unreachable endpoint must not hide those that follow it.
-                    client.leave_for(session, Some(index).filter(|_| role == Role::Executor));
+                    client.leave_for(session, (role == Role::Executor).then_some(index));
                     return true;
                 }
             }

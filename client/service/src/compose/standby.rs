@@ -2,7 +2,6 @@
 //!
 //! The engine announces each container before Compose starts it. A periodic check covers the time without those events.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ const GATE_INTERVAL: Duration = Duration::from_secs(1);
 const EVENTS_MAX: usize = 256;
 
 /// Watches the project whenever the gate is closed. While it is open, `supervise` does that.
-pub(crate) async fn prevent_second_copies(dir: &Path, slice: &Slice) -> Infallible {
+pub(crate) async fn prevent_second_copies(dir: &Path, slice: &Slice) -> ! {
     loop {
         sleep(GATE_INTERVAL).await;
         if !slice.gate_file().exists()

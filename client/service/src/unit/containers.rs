@@ -141,6 +141,8 @@ fn replacement(command: &[OsString], folder: &Path) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn words(line: &str) -> Vec<OsString> {
@@ -151,7 +153,7 @@ mod tests {
     fn only_a_container_in_the_cgroup_of_its_unit_is_fenced() {
         let quadlet =
             "/usr/bin/podman run --name systemd-db --cidfile=/run/db.cid --replace --rm --cgroups=split -d db";
-        assert!(matches!(Containers::of(&words(quadlet)), Containers::Fenced(_)));
+        assert_matches!(Containers::of(&words(quadlet)), Containers::Fenced(_));
         assert_eq!(Containers::of(&words("/usr/sbin/mariadbd $MYSQLD_OPTS")), Containers::None);
         let lines = [
             "podman run --cgroups=no-conmon db",

@@ -134,7 +134,7 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
         Command::Node { command: NodeCommand::Drain(args) } => !args.detach && !args.dry_run,
         _ => false,
     };
-    let timeout = args.globals.timeout.or_else(|| Some(args.globals.timeout()).filter(|_| !waits_indefinitely));
+    let timeout = args.globals.timeout.or_else(|| (!waits_indefinitely).then_some(args.globals.timeout()));
     let waiting = Waiting::default();
     let client = waiting.on(args.globals.client());
     let node = NodeCache::default();
@@ -144,7 +144,7 @@ async fn run_until_signal(args: Args, output: &Output) -> Result<u8, Report> {
         // If the command finishes as a signal arrives, prefer its result, which is more precise.
         biased;
         done = dispatch(args, client, &node, output, &waiting) => done,
-        never = waiting.report(timeout, output) => match never {},
+        never = waiting.report(timeout, output) => never,
         report = Interruptions::next(signals) => Err(if is_read_only { report.without_effect() } else { report }),
     };
     // A read-only command has changed nothing, even if its reply was lost.

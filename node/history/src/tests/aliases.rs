@@ -1,5 +1,6 @@
 //! Second names of histories.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use cairn_store::steering::{Labels, Retention};
@@ -60,7 +61,7 @@ fn interrupted_change_gives_no_history_two_aliases() {
 fn alias_is_written_again_with_a_new_secret_and_is_never_ignored_without_its_secret() {
     let store = Memory::default();
     set(&named(&store, &[1], "a"), "b").unwrap();
-    assert!(matches!(block_on(named(&store, &[2], "b").resolve()), Err(Error::Unreadable { .. })));
+    assert_matches!(block_on(named(&store, &[2], "b").resolve()), Err(Error::Unreadable { .. }));
     assert!(set(&named(&store, &[2, 1], "a"), "b").unwrap());
     assert_eq!(targets(&store, &[2]), "- a c");
 }

@@ -1,5 +1,6 @@
 //! Damaged and missing objects, changed secrets, and a store without conditions.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use cairn_store::digest::BLOCK_BYTES;
@@ -71,7 +72,7 @@ fn sweep_that_misses_an_object_deletes_nothing_and_causes_a_base() {
     let mut machine = Machine::new(1024, Retention::default());
     machine.work(34);
     harm(&machine, machine.path()[2], Harm::Delete);
-    assert!(matches!(block_on(machine.writer.sweep()), Err(Error::Unreadable { flaw: Flaw::Missing, .. })));
+    assert_matches!(block_on(machine.writer.sweep()), Err(Error::Unreadable { flaw: Flaw::Missing, .. }));
     assert_eq!(machine.versions().len(), 33);
     machine.compact();
     block_on(machine.writer.sweep()).unwrap();
@@ -85,7 +86,7 @@ fn new_writer_confirms_a_damaged_path_only_after_a_base() {
     machine.work(2);
     harm(&machine, machine.path()[1], Harm::Flip);
     machine.restart(&[1]);
-    assert!(matches!(block_on(machine.writer.confirm()), Err(Error::Broken { .. })));
+    assert_matches!(block_on(machine.writer.confirm()), Err(Error::Broken { .. }));
     block_on(machine.writer.append(machine.saved.as_ref().unwrap(), None)).unwrap();
     assert_eq!(machine.path().len(), 1);
     machine.assert_restorable();
@@ -96,7 +97,7 @@ fn wrong_local_bytes_fail_the_restore() {
     let machine = Machine::new(1024, Retention::default());
     let wrong = Snapshot { content: Arc::new(noise(1, 1024)), ..snapshot(Version(2), 0, &machine.bytes) };
     block_on(machine.writer.append(&wrong, None)).unwrap();
-    assert!(matches!(machine.load(Choice::Newest), Err(Error::Broken { .. })));
+    assert_matches!(machine.load(Choice::Newest), Err(Error::Broken { .. }));
     assert_eq!(block_on(verify(&machine.history)).unwrap().lost, [Version(2)].into());
 }
 
@@ -132,7 +133,7 @@ fn probe_finds_a_store_that_ignores_conditions() {
     block_on(history(&store, &[1]).probe()).unwrap();
     assert_eq!(block_on(history(&store, &[1]).head()).unwrap(), None);
     store.shelf().ignores_conditions = true;
-    assert!(matches!(block_on(history(&store, &[1]).probe()), Err(Error::Unconditional)));
+    assert_matches!(block_on(history(&store, &[1]).probe()), Err(Error::Unconditional));
 }
 
 #[test]

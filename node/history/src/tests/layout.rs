@@ -1,5 +1,6 @@
 //! The objects that one writer creates and deletes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use cairn_store::digest::BLOCK_BYTES;
@@ -82,7 +83,7 @@ fn number_is_never_given_to_other_bytes_and_a_wrong_parent_is_ignored() {
     block_on(machine.writer.append(machine.saved.as_ref().unwrap(), None)).unwrap();
     machine.bytes[0] ^= 1;
     let other = snapshot(Version(1), 0, &machine.bytes);
-    assert!(matches!(block_on(machine.writer.append(&other, None)), Err(Error::NotNext(..))));
+    assert_matches!(block_on(machine.writer.append(&other, None)), Err(Error::NotNext(..)));
     machine.saved = Some(other);
     machine.work(1);
     assert_eq!(ends(&machine), [2]);
@@ -97,7 +98,7 @@ fn time_chooses_the_last_version_before_it() {
     for time in [2000, 2999] {
         assert_eq!(machine.load(Choice::At(WallTime(time))).unwrap(), second);
     }
-    assert!(matches!(machine.load(Choice::At(WallTime(999))), Err(Error::NoVersion)));
+    assert_matches!(machine.load(Choice::At(WallTime(999))), Err(Error::NoVersion));
 }
 
 #[test]

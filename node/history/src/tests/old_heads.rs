@@ -1,5 +1,7 @@
 //! A head is put back to an earlier content, as from a versioned bucket or a backup.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use cairn_store::segment::Version;
 use cairn_store::steering::Retention;
@@ -125,7 +127,7 @@ fn head_that_a_successor_has_just_replaced_is_not_stale() {
         block_on(Writer::take(&machine.history, Some(found.clone()), found.head.terms)),
         Err(Error::Taken)
     ));
-    assert!(matches!(block_on(former.sweep()), Err(Error::Taken)));
+    assert_matches!(block_on(former.sweep()), Err(Error::Taken));
 }
 
 #[test]
@@ -137,5 +139,5 @@ fn writer_never_replaces_a_head_with_its_own_token_and_a_later_version() {
     let base = found.head.path[0];
     found.head.path = vec![Step { to: Version(2), ..base }];
     block_on(machine.history.replace_head(&found.head, Some(&found.tag))).unwrap().unwrap();
-    assert!(matches!(block_on(machine.writer.confirm()), Err(Error::Taken)));
+    assert_matches!(block_on(machine.writer.confirm()), Err(Error::Taken));
 }

@@ -211,6 +211,8 @@ fn stranger(message: String) -> Refusal {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use cairn_client_protocol::key::Secret;
     use cairn_store::access::NodeKeys;
     use cairn_store::id::Incarnation;
@@ -247,7 +249,7 @@ mod tests {
         for speaker in [Speaker::Client, Speaker::Json, Speaker::Uploader, Speaker::Appender, Speaker::Node(PEER)] {
             assert!(matches!(door.judge(speaker, Proof::None), KeyVerdict::Refuse(_)), "{speaker:?}");
         }
-        assert!(matches!(door.judge(Speaker::Node(PEER), Proof::Socket), KeyVerdict::Refuse(_)));
+        assert_matches!(door.judge(Speaker::Node(PEER), Proof::Socket), KeyVerdict::Refuse(_));
         let own = door.judge(Speaker::Client, Proof::Key(keys.public.operator));
         assert_eq!(own, KeyVerdict::Admit(Pass::Client(Who::Operator(ME))));
     }

@@ -5,7 +5,6 @@
 //! recorded once retention has overtaken one, or if they keep failing.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ pub async fn archive_all(core: Arc<Core>) {
 
 /// Starts further uploads as others end. It plans again for the newest state, but only for the segments of `steps`,
 /// so the rate of uploads does not depend on the cost of a scan.
-async fn continue_with(core: &Arc<Core>, mut steps: Vec<Step>) -> Infallible {
+async fn continue_with(core: &Arc<Core>, mut steps: Vec<Step>) -> ! {
     while !steps.is_empty() {
         // Leave `ended` to the caller, whose next scan may find other work for this permit.
         drop(core.global.background_uploads.acquire().await);
@@ -144,7 +143,7 @@ async fn upload(core: &Core, step: Step) -> Result<(), GlobalError> {
     tokio::select! {
         biased;
         ended = archive(&core.transfers, segment, version, limits, &meter) => ended,
-        never = keep_recorded(core, segment, version) => match never {},
+        never = keep_recorded(core, segment, version) => never,
     }
 }
 
@@ -157,7 +156,7 @@ async fn record_newest(core: &Core, segment: SegmentId) -> Option<Version> {
     }
 }
 
-async fn keep_recorded(core: &Core, segment: SegmentId, version: Version) -> Infallible {
+async fn keep_recorded(core: &Core, segment: SegmentId, version: Version) -> ! {
     loop {
         core.env.clock.sleep(UPLOAD_TTL / 3).await;
         record(core, segment, version, true).await;

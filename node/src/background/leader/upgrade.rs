@@ -18,7 +18,7 @@ use crate::core::Core;
 /// Interval at which the leader asks the members which release they run.
 const ASK_EVERY: Duration = Duration::from_secs(60);
 /// Time without a member restart or a leader change before the level is raised.
-const SETTLED_AFTER: Duration = Duration::from_secs(24 * 3600);
+const SETTLED_AFTER: Duration = Duration::from_hours(24);
 
 /// Raises the level when it is due. Runs until the node stops.
 pub async fn finish_upgrade(core: Arc<Core>) {

@@ -1,6 +1,5 @@
 //! One task for each commit log on this node. It folds the log, has it closed once it is sealed, and deletes it (R25).
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +36,7 @@ async fn tend(core: Arc<Core>, log: Arc<KeptLog>) {
         biased;
         _ = core.stop.wait() => {}
         () = fold_until_deleted(&core, &log) => {}
-        never = close_once_sealed(&core, &log) => match never {},
+        never = close_once_sealed(&core, &log) => never,
     }
 }
 
@@ -98,7 +97,7 @@ async fn advance_base(core: &Core, log: &KeptLog) {
     }
 }
 
-async fn close_once_sealed(core: &Core, log: &KeptLog) -> Infallible {
+async fn close_once_sealed(core: &Core, log: &KeptLog) -> ! {
     log.until_sealed().await;
     let pending = || core.now().state.closable_log(log.segment).filter(|known| known.id == log.id).cloned();
     let mut backoff = CLOSE_BACKOFF;

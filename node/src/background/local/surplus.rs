@@ -17,7 +17,7 @@ use crate::commit_log::{Comparison, KeptLog};
 use crate::core::Core;
 
 /// Time for which a restarted keeper waits for a member that is down, and may have a closure.
-const MEMBER_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+const MEMBER_WAIT_MAX: Duration = Duration::from_hours(24);
 /// Interval between two checks whether the closures are still needed.
 const CLOSURE_INTERVAL: Duration = Duration::from_secs(60);
 

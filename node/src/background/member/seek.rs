@@ -88,6 +88,8 @@ fn classify(hello: Option<Hello>, me: &Identity) -> ProbeResult {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use cairn_store::id::{ClusterId, Incarnation, NodeId};
     use cairn_store::node::Role;
     use uuid::Uuid;
@@ -111,7 +113,7 @@ mod tests {
         };
         assert_eq!(classify(Some(hello(one, 1)), &me), ProbeResult::Own);
         assert_eq!(classify(Some(hello(one, 2)), &me), ProbeResult::Member(hello(one, 2)));
-        assert!(matches!(classify(Some(hello(other, 2)), &me), ProbeResult::Nobody(_)));
-        assert!(matches!(classify(None, &me), ProbeResult::Nobody(_)));
+        assert_matches!(classify(Some(hello(other, 2)), &me), ProbeResult::Nobody(_));
+        assert_matches!(classify(None, &me), ProbeResult::Nobody(_));
     }
 }

@@ -68,7 +68,7 @@ impl Save {
         let name_of = |node: NodeId| state.name_of(node).cloned();
         // A former cluster used the same node ids for other nodes.
         let restored = state.origin.as_ref().is_some_and(|origin| record.epoch < origin.floor);
-        let owner = Some(record.owner).filter(|_| !restored);
+        let owner = (!restored).then_some(record.owner);
         let others = record.copies.iter().filter(|c| Some(c.node) != owner);
         let ack = match self.ack(state) {
             ack if self.details.may_degrade => attainable(ack, self.request.replicas, others.clone().count()),

@@ -56,7 +56,7 @@ proptest! {
     #[test]
     fn queries_agree_with_a_byte_map(edges in prop::collection::btree_set(0..=40_u64, 0..12), a in 0..=40_u64, b in 0..=40_u64) {
         let edges = Vec::from_iter(edges);
-        let holes = Holes::checked(40, edges.chunks_exact(2).map(|pair| pair[0]..pair[1]).collect()).unwrap();
+        let holes = Holes::checked(40, edges.as_chunks::<2>().0.iter().map(|pair| pair[0]..pair[1]).collect()).unwrap();
         let is_hole = |at: &u64| holes.ranges().iter().any(|hole| hole.contains(at));
         let part = a.min(b)..a.max(b);
         let (inside, outside): (Vec<u64>, Vec<u64>) = part.clone().partition(is_hole);

@@ -115,7 +115,7 @@ proptest! {
             let mut bytes = versions.last().unwrap().clone();
             let mut patch = PatchBuilder::new(size.unwrap_or(bytes.len() as u64), 100);
             bounds.sort_unstable();
-            bounds.chunks_exact(2).for_each(|pair| patch.push(Edit { bytes: pair[0].0..pair[1].0, is_hole: pair[0].1 }));
+            bounds.as_chunks::<2>().0.iter().for_each(|pair| patch.push(Edit { bytes: pair[0].0..pair[1].0, is_hole: pair[0].1 }));
             let patch = patch.finish();
             derive(&disk, (parent, parent + 1), &mut bytes, &patch).unwrap();
             versions.push(bytes);

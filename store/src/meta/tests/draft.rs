@@ -184,7 +184,7 @@ impl Writer {
                 }
                 let policies = [None, Some(Policy::Always), Some(Policy::Every(2)), Some(Policy::Every(0))];
                 let policy = policies[dice.below(7).saturating_sub(3) as usize];
-                let object = Some(self.object(dice)).filter(|_| !dice.one_in(3));
+                let object = (!dice.one_in(3)).then_some(self.object(dice));
                 Command::Save { request, commit, policy, object }
             }
             What::Confirm => {
@@ -304,7 +304,7 @@ impl Writer {
             What::Unpin => {
                 let (segment, found) = self.segment(dice);
                 let version = dice.version(found);
-                Command::Unpin { request, segment, version: Some(version).filter(|_| dice.one_in(2)) }
+                Command::Unpin { request, segment, version: dice.one_in(2).then_some(version) }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Snapshot fixtures for each version of the format. All later releases must be able to read them.
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +109,7 @@ fn snapshot_with_a_duplicate_record_is_rejected() {
     assert!(State::read(&mut &records.concat()[..]).is_ok());
     for again in &items[1..] {
         let twice = [&items.concat(), again, end].map(|bytes| bytes.as_slice()).concat();
-        assert!(matches!(State::read(&mut &twice[..]), Err(SnapshotError::Twice)));
+        assert_matches!(State::read(&mut &twice[..]), Err(SnapshotError::Twice));
     }
 }
 

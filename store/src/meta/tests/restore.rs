@@ -1,5 +1,6 @@
 //! Tests of backups and of clusters restored from them.
 
+use std::assert_matches;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -124,22 +125,22 @@ fn foreign_damaged_and_newer_files_get_distinct_errors() {
     let read = |bytes: &[u8]| Backup::read(&mut &bytes[..]).unwrap_err();
     let good = bytes(&Backup { taken: WallTime(1), state: fixture::state() });
     let snapshot: Vec<u8> = fixture::state().records().flat_map(Result::unwrap).collect();
-    assert!(matches!(read(b""), BackupError::Stranger));
-    assert!(matches!(read(b"#!/bin/sh\necho hello\n"), BackupError::Stranger));
-    assert!(matches!(read(&snapshot), BackupError::Stranger));
-    assert!(matches!(read(&good[..good.len() - 1]), BackupError::Damaged(_)));
+    assert_matches!(read(b""), BackupError::Stranger);
+    assert_matches!(read(b"#!/bin/sh\necho hello\n"), BackupError::Stranger);
+    assert_matches!(read(&snapshot), BackupError::Stranger);
+    assert_matches!(read(&good[..good.len() - 1]), BackupError::Damaged(_));
     let empty = bytes(&Backup { taken: WallTime(1), state: State::default() });
-    assert!(matches!(read(&empty), BackupError::NotFounded));
+    assert_matches!(read(&empty), BackupError::NotFounded);
     let newer = record::encode(record::Kind { version: 2, ..BACKUP_KIND }, &1u64).unwrap();
-    assert!(matches!(read(&newer), BackupError::Newer(2)));
+    assert_matches!(read(&newer), BackupError::Newer(2));
 
     let head = Backup { taken: WallTime(1), state: fixture::state() }.records().next().unwrap().unwrap();
     let with_snapshot_version = |version| {
         let item = record::encode(record::Kind { tag: *b"SNAP", version }, &1u64).unwrap();
         read(&[head.as_slice(), &item].concat())
     };
-    assert!(matches!(with_snapshot_version(99), BackupError::Newer(99)));
-    assert!(matches!(with_snapshot_version(0), BackupError::Damaged(_)));
+    assert_matches!(with_snapshot_version(99), BackupError::Newer(99));
+    assert_matches!(with_snapshot_version(0), BackupError::Damaged(_));
 }
 
 proptest! {
@@ -290,7 +291,7 @@ fn restore_at_the_limit_of_ancestors_forgets_the_oldest() {
     let all: Vec<_> = (100..).take(ANCESTORS_MAX).map(ids::cluster).collect();
     Arc::make_mut(state.origin.as_mut().unwrap()).ancestors = all.iter().copied().collect();
     let begin = Backup { taken: WallTime(1), state }.steps().unwrap().next().unwrap();
-    assert!(matches!(begin, RestoreStep::Begin { ancestors, .. } if ancestors == all[1..]));
+    assert_matches!(begin, RestoreStep::Begin { ancestors, .. } if ancestors == all[1..]);
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -250,7 +251,7 @@ fn unneeded_copies_are_released_only_at_full_replication() {
     // A draining node's copy is released once it has been replaced.
     sites[2].candidate.draining = true;
     let draining = segment(1, 2, vec![copy(1), copy(2), copy(3)]);
-    assert!(matches!(made_on(&plan(&sites, [&draining], &rule()))[..], [4 | 5]));
+    assert_matches!(made_on(&plan(&sites, [&draining], &rule()))[..], [4 | 5]);
     let moved = segment(1, 2, vec![copy(1), copy(2), copy(3), copy(4)]);
     assert_eq!(retired_from(&plan(&sites, [&moved], &rule())), [3]);
     // A copy on a node that is down cannot be verified.

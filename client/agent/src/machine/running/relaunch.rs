@@ -39,7 +39,7 @@ impl Running {
             },
             Event::WentBack(Some((version, print))) => {
                 self.stalled_since = None;
-                self.older = Some(version).filter(|_| from != From::Newest);
+                self.older = (from != From::Newest).then_some(version);
                 self.own.saves.on_trial = self.older;
                 self.own.saves.set_saved(Some(print));
                 if self.older.is_some() {

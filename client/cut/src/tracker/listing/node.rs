@@ -19,7 +19,7 @@ use crate::stamp::{self, FileStamp};
 use crate::tracker::trace::Trace;
 
 /// Time after a change by which the kernel has written it back. It begins after 30 s by default.
-const WRITE_BACK_MAX: Duration = Duration::from_secs(10 * 60);
+const WRITE_BACK_MAX: Duration = Duration::from_mins(10);
 
 /// A directory, regular file or symbolic link.
 #[derive(Debug)]

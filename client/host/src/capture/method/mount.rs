@@ -63,7 +63,7 @@ impl CaptureMethod for ByMount {
         let Some(mount) = self.state.active() else { return pending().await };
         tokio::select! {
             () = mount.until_broken() => {}
-            never = self.state.keep_auditing() => match never {},
+            never = self.state.keep_auditing() => never,
         }
     }
 
@@ -80,7 +80,8 @@ impl CaptureMethod for ByMount {
             return self.context.look_at_path(is_for_save).await;
         }
         // An empty version would hide that the command writes elsewhere.
-        Some(self.state.look().await).filter(|_| self.state.operations() != self.blank_at.load(Ordering::Relaxed))
+        let look = self.state.look().await;
+        (self.state.operations() != self.blank_at.load(Ordering::Relaxed)).then_some(look)
     }
 
     async fn cut(&self, pause: bool) -> (Cut, Duration) {

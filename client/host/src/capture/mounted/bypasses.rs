@@ -16,7 +16,7 @@ use cairn_client_protocol::fault::FileFault;
 use crate::capture::{StateReader, lock};
 
 /// Time for which the status reports a bypass, so that a monitor with a usual interval sees a single one.
-const REPORTED_FOR: Duration = Duration::from_secs(5 * 60);
+const REPORTED_FOR: Duration = Duration::from_mins(5);
 
 /// The relative path and the time of an agent's last bypass.
 #[derive(Default)]

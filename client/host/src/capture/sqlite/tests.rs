@@ -41,7 +41,9 @@ fn helper_process() {
     println!();
     match words.get(at + 1..).unwrap_or_default() {
         [part, parent, source, target] if part == "snapshot" => {
-            run(&DatabaseArgs { parent: parent.parse().unwrap(), source: source.into(), target: target.into() });
+            // The parent reads the result from the output.
+            let _ =
+                run(&DatabaseArgs { parent: parent.parse().unwrap(), source: source.into(), target: target.into() });
         }
         [part, path, mode, rows] if part == "write" => write(path, mode, rows.parse().unwrap()),
         [part, path, mode] if part == "reopen" => reopen(path, mode),

@@ -37,7 +37,7 @@ impl Renewal {
             };
             tokio::select! {
                 () = renewing => {}
-                never = client.learn_endpoints(&node) => match never {},
+                never = client.learn_endpoints(&node) => never,
             }
         });
         Self { start: Some(start), terms }

@@ -66,7 +66,7 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     let serve = async {
         take_all(&client, &store, &bucket).await?;
         output.print_line(&serde_json::json!({ "endpoint": node.endpoint(), "url": store.url }))?;
-        match node.keep_running().await {}
+        node.keep_running().await
     };
     let ended = tokio::select! {
         failed = serve => failed,

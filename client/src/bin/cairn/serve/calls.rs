@@ -1,6 +1,5 @@
 //! The thread of a channel, which parses and runs its calls like command lines.
 
-use std::convert::Infallible;
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -59,7 +58,7 @@ async fn run_all(channel: &Arc<Channel>, workers: &Workers, lifetime: Lifetime) 
                 channel.refuse_calls();
                 Err(report)
             }
-            never = send_heartbeats(channel) => match never {},
+            never = send_heartbeats(channel) => never,
         };
         channel.end_call(output.exit_code(done));
     }
@@ -67,7 +66,7 @@ async fn run_all(channel: &Arc<Channel>, workers: &Workers, lifetime: Lifetime) 
 }
 
 /// Sends heartbeats from the thread of the call, so that they stop if it blocks on a hung file system.
-async fn send_heartbeats(channel: &Channel) -> Infallible {
+async fn send_heartbeats(channel: &Channel) -> ! {
     loop {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         channel.send_heartbeat();

@@ -5,7 +5,6 @@
 
 mod settings;
 
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -66,7 +65,7 @@ pub(crate) fn run(args: &UpArgs, format: Format) -> Result<(), Failure> {
 }
 
 /// Replaces this process with `cairnd start`.
-fn exec_start(config: &Config, settings: &Settings, parent: Option<u32>, format: Format) -> io::Result<Infallible> {
+fn exec_start(config: &Config, settings: &Settings, parent: Option<u32>, format: Format) -> io::Result<!> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["start", "--config"]).arg(&config.file);
     // A running node prints only errors, which are the same in both JSON formats.

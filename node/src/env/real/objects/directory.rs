@@ -24,7 +24,7 @@ use crate::env::{ObjectError, Tag};
 /// Errors with which file systems refuse all hard links: SMB, FAT and those in user space.
 const NO_LINKS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
 /// Time without a change after which no upload can be using a temporary file or an empty directory.
-const LEFTOVER_AGE: Duration = Duration::from_secs(24 * 3600);
+const LEFTOVER_AGE: Duration = Duration::from_hours(24);
 /// Levels of directories below a cluster's: one for the part, and one for the segment.
 const DEPTH_MAX: u32 = 2;
 

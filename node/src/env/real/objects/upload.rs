@@ -392,7 +392,7 @@ mod tests {
         }
 
         async fn complete_multipart(&self, path: &Path, id: &MultipartId, parts: Vec<PartId>) -> Result<PutResult> {
-            let left = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            let left = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             match left {
                 Ok(_) => Err(object_store::Error::Generic { store: "slow", source: "the request timed out".into() }),
                 Err(_) => self.store.complete_multipart(path, id, parts).await,
