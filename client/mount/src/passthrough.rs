@@ -130,12 +130,18 @@ impl Passthrough {
         Ok((id, metadata))
     }
 
-    /// Creates an entry of the type in `creation.mode`, without opening it.
-    pub(super) fn make(&self, creation: Creation, name: Name<'_>, device: u32) -> Result<(Id, Metadata)> {
+    /// Creates an entry without opening it.
+    pub(super) fn make(
+        &self,
+        creation: Creation,
+        name: Name<'_>,
+        kind: FileType,
+        device: u32,
+    ) -> Result<(Id, Metadata)> {
         let dir = self.inodes.file(name.parent, Access::Path)?;
         let changing = self.begin_creation(creation, &dir, &[name])?;
         let mode = creation.permissions();
-        match FileType::from_raw_mode(creation.mode) {
+        match kind {
             FileType::Directory => fs::mkdirat(dir, name.name, mode)?,
             kind => fs::mknodat(dir, name.name, kind, mode, device.into())?,
         }

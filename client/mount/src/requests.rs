@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use cairn_store::disk::take_write_error;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen,
-    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
+    CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, Mode, OpenAccMode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags,
+    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
+    SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use rustix::fs::{self, AtFlags, OFlags, SeekFrom};
 
@@ -34,8 +34,6 @@ pub(super) const FLUSH_ON_CLOSE: OFlags = OFlags::NONBLOCK;
 /// Size of the largest write request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
 /// Features that are used if the kernel has them. `HANDLE_KILLPRIV_V2` saves a `getxattr` before each write.
-///
-/// `ASYNC_DIO` must stay off: with it, the kernel sends no fsync after an asynchronous direct write with `O_DSYNC`.
 const FEATURES: InitFlags = InitFlags::FUSE_DONT_MASK
     .union(InitFlags::FUSE_POSIX_ACL)
     .union(InitFlags::FUSE_PARALLEL_DIROPS)
@@ -95,13 +93,20 @@ impl Requests {
         }
     }
 
-    fn create_open(&self, creation: Creation, dir: INodeNo, name: Option<&OsStr>, flags: i32, reply: ReplyCreate) {
+    fn create_open(
+        &self,
+        creation: Creation,
+        dir: INodeNo,
+        name: Option<&OsStr>,
+        flags: OpenFlags,
+        reply: ReplyCreate,
+    ) {
         let result = self.grow(|| {
             let (id, metadata) = self.files.create(creation, dir.0, name)?;
-            self.inodes.open(id, access(OpenFlags(flags)))?;
+            self.inodes.open(id, access(flags))?;
             Ok((id, metadata))
         });
-        replies::created(reply, caching(OpenFlags(flags)), result);
+        replies::created(reply, caching(flags), result);
     }
 
     fn sync(&self, request: &Request, id: INodeNo, sync: fn(&File) -> io::Result<()>, reply: ReplyEmpty) {
@@ -127,6 +132,22 @@ fn entry(dir: INodeNo, name: &OsStr) -> Name<'_> {
     Name { parent: dir.0, name }
 }
 
+fn creation(request: &Request, mode: Mode, umask: Mode) -> Creation {
+    Creation { caller: Caller::of(request), mode: mode.bits().into(), umask: umask.bits().into() }
+}
+
+fn file_type(kind: FileType) -> fs::FileType {
+    match kind {
+        FileType::RegularFile => fs::FileType::RegularFile,
+        FileType::Directory => fs::FileType::Directory,
+        FileType::Symlink => fs::FileType::Symlink,
+        FileType::NamedPipe => fs::FileType::Fifo,
+        FileType::Socket => fs::FileType::Socket,
+        FileType::CharDevice => fs::FileType::CharacterDevice,
+        FileType::BlockDevice => fs::FileType::BlockDevice,
+    }
+}
+
 fn access(flags: OpenFlags) -> Access {
     match flags.acc_mode() {
         OpenAccMode::O_RDONLY => Access::Read,
@@ -149,6 +170,8 @@ fn opened(inodes: &Inodes, id: INodeNo) -> io::Result<Arc<File>> {
 impl Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.set_max_write(WRITE_MAX);
+        // With this default of `fuser`, the kernel sends no fsync after an asynchronous direct write with `O_DSYNC`.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         config.add_capabilities(FEATURES & config.capabilities()).map_err(|_| io::ErrorKind::Unsupported.into())
     }
 
@@ -170,7 +193,7 @@ impl Filesystem for Requests {
         replies::attributes(reply, id.0, self.inspect(id, File::metadata));
     }
 
-    fn statx(&self, _: &Request, id: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
+    fn statx(&self, _: &Request, id: INodeNo, _: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         replies::statx(reply, id.0, self.inspect(id, File::metadata));
     }
 
@@ -178,22 +201,13 @@ impl Filesystem for Requests {
         &self,
         request: &Request,
         id: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         clears_set_id: bool,
         reply: ReplyAttr,
     ) {
-        let new = Attributes { mode, uid, gid, size, atime, mtime };
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+        let new = Attributes { mode: mode.map(|mode| mode.bits().into()), uid, gid, size, atime, mtime };
         let result = self.gate.run(|| self.files.set_attributes(Caller::of(request), id.0, &new, clears_set_id));
         replies::attributes(reply, id.0, result);
     }
@@ -207,14 +221,16 @@ impl Filesystem for Requests {
         request: &Request,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         device: u32,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let creation = Creation { caller: Caller::of(request), mode, umask };
-        replies::entry(reply, self.grow(|| self.files.make(creation, entry(dir, name), device)));
+        let creation = creation(request, mode, umask);
+        replies::entry(reply, self.grow(|| self.files.make(creation, entry(dir, name), file_type(kind), device)));
     }
 
     fn mkdir(
@@ -222,15 +238,25 @@ impl Filesystem for Requests {
         request: &Request,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.mknod(request, dir, name, mode | libc::S_IFDIR, umask, 0, owner, reply);
+        self.mknod(request, dir, name, FileType::Directory, mode, umask, 0, owner, labels, reply);
     }
 
-    fn symlink(&self, request: &Request, dir: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         replies::entry(reply, self.grow(|| self.files.symlink(Caller::of(request), entry(dir, name), target)));
     }
 
@@ -269,28 +295,30 @@ impl Filesystem for Requests {
         request: &Request,
         dir: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        self.create_open(Creation { caller: Caller::of(request), mode, umask }, dir, Some(name), flags, reply);
+        self.create_open(creation(request, mode, umask), dir, Some(name), flags, reply);
     }
 
     fn tmpfile(
         &self,
         request: &Request,
         dir: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        self.create_open(Creation { caller: Caller::of(request), mode, umask }, dir, None, flags, reply);
+        self.create_open(creation(request, mode, umask), dir, None, flags, reply);
     }
 
     fn open(&self, _: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -371,17 +399,20 @@ impl Filesystem for Requests {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let allocate = || self.files.allocate(Caller::of(request), id.0, offset, length, mode.cast_unsigned());
+        let allocate = || self.files.allocate(Caller::of(request), id.0, offset, length, mode.bits().cast_unsigned());
         replies::empty(reply, self.grow(allocate));
     }
 
-    fn lseek(&self, _: &Request, id: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        let target = if whence == libc::SEEK_HOLE { SeekFrom::Hole } else { SeekFrom::Data };
-        match self.gate.run(|| Ok(fs::seek(opened(&self.inodes, id)?, target(offset.cast_unsigned()))?)) {
-            Ok(offset) => reply.offset(offset.cast_signed()),
+    fn lseek(&self, _: &Request, id: INodeNo, _: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
+        let target = match whence {
+            Whence::Data => SeekFrom::Data(offset),
+            Whence::Hole => SeekFrom::Hole(offset),
+        };
+        match self.gate.run(|| Ok(fs::seek(opened(&self.inodes, id)?, target)?)) {
+            Ok(offset) => reply.offset(offset),
             Err(error) => reply.error(error),
         }
     }
@@ -432,11 +463,12 @@ impl Filesystem for Requests {
         id: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
-        let set = || self.files.set_xattr(Caller::of(request), id.0, name, value, flags.cast_unsigned());
+        let set = || self.files.set_xattr(Caller::of(request), id.0, name, value, flags.bits().cast_unsigned());
         replies::empty(reply, self.grow(set));
     }
 
@@ -453,16 +485,7 @@ impl Filesystem for Requests {
         reply.ok();
     }
 
-    fn poll(
-        &self,
-        _: &Request,
-        _: INodeNo,
-        _: FileHandle,
-        _: PollNotifier,
-        _: PollEvents,
-        _: PollFlags,
-        reply: ReplyPoll,
-    ) {
+    fn poll(&self, _: &Request, _: INodeNo, _: FileHandle, _: PollEvents, _: Option<PollNotifier>, reply: ReplyPoll) {
         reply.error(Errno::ENOSYS);
     }
 
@@ -477,7 +500,7 @@ impl Filesystem for Requests {
         _: u64,
         _: u64,
         _: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         reply.error(Errno::ENOSYS);
     }

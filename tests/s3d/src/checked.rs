@@ -62,6 +62,7 @@ pub(crate) fn checked(body: StreamingBlob, wanted: Checksum, gate: Option<Gate>,
         sha1: wanted.checksum_sha1.as_ref().map(|_| Default::default()),
         sha256: wanted.checksum_sha256.as_ref().map(|_| Default::default()),
         crc64nvme: wanted.checksum_crc64nvme.as_ref().map(|_| Default::default()),
+        ..ChecksumHasher::default()
     };
     let reading = Reading { body, hasher, wanted, gate, outcome: outcome.clone() };
     StreamingBlob::wrap(futures::stream::try_unfold(reading, Reading::next))

@@ -13,7 +13,6 @@ use crate::core::applications::Assessment;
 /// Maximum number of applications that have series of their own. Those with problems come first.
 const NAMED_MAX: usize = 1000;
 
-/// The encoder does not escape labels. Names of segments and nodes have no character that needs it.
 type Labels = Vec<(&'static str, String)>;
 
 /// Registers the counts, which contain no names.
