@@ -44,6 +44,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::cluster::identity::Identity;
 use crate::env::Env;
+use crate::raft::types::Vote;
 use crate::raft::{Raft, Types, View};
 use crate::support::limits::Limits;
 use crate::support::repeats::Repeats;
@@ -164,6 +165,11 @@ impl Cluster {
         let mut voters: Vec<Duration> = metrics.membership_config.voter_ids().map(silent).collect();
         voters.sort_unstable();
         self.env.clock.now().checked_sub(*voters.get(voters.len() / 2)?)
+    }
+
+    /// Returns this node's last durable vote.
+    pub fn vote(&self) -> Vote {
+        self.raft_metrics.borrow_watched().vote
     }
 
     /// Returns this node's id.

@@ -13,8 +13,8 @@ use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError,
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RPCTypes, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use tarpc::client::RpcError;
@@ -71,7 +71,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 type Append = AppendEntriesRequest<Types>;
 
 /// A member's replies to a stream of appends.
-type Replies<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Replies<'a> = BoxStream<'a, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// A connection to one member, dialled on demand.
 pub struct Link {
@@ -169,7 +169,7 @@ impl Link {
 
 /// Returns whether a member has every committed entry after this append.
 fn reaches_commit(append: &Append) -> bool {
-    append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id) >= append.leader_commit
+    append.last_log_id() >= append.leader_commit
 }
 
 /// Awaits `call`, and keeps the connection in `slot` only if a reply arrives. A new connection also survives a
@@ -192,10 +192,13 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let limit = if request.entries.is_empty() { option.hard_ttl() } else { option.hard_ttl().max(FLUSH_MAX) };
+        let (prev_log_id, last_log_id) = (request.prev_log_id, request.last_log_id());
         let call = |client: PeerClient| async move { client.append(context(), request.into()).await };
-        self.call(RPCTypes::AppendEntries, &option, limit, call).await.map(Into::into)
+        let reply = self.call(RPCTypes::AppendEntries, &option, limit, call).await?;
+        let misfit = || RPCError::Network(NetworkError::new(&AnyError::error("the reply does not fit the append")));
+        reply.into_result(prev_log_id, last_log_id).ok_or_else(misfit)
     }
 
     fn stream_append<S>(

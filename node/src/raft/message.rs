@@ -121,37 +121,51 @@ impl From<AppendRequest> for raft::AppendEntriesRequest<Types> {
     }
 }
 
-impl From<raft::AppendEntriesResponse<Types>> for AppendReply {
-    fn from(reply: raft::AppendEntriesResponse<Types>) -> Self {
-        match reply {
-            raft::AppendEntriesResponse::Success => Self::Success,
-            raft::AppendEntriesResponse::PartialSuccess(last) => Self::PartialSuccess(last),
-            raft::AppendEntriesResponse::Conflict => Self::Conflict,
-            raft::AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote),
+impl From<raft::AppendResult<Types>> for AppendReply {
+    fn from(result: raft::AppendResult<Types>) -> Self {
+        match result {
+            // A follower accepts all entries of a request or none.
+            Ok(_) => Self::Success,
+            Err(raft::AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(raft::AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
     }
 }
 
-impl From<AppendReply> for raft::AppendEntriesResponse<Types> {
-    fn from(reply: AppendReply) -> Self {
-        match reply {
-            AppendReply::Success => Self::Success,
-            AppendReply::PartialSuccess(last) => Self::PartialSuccess(last),
-            AppendReply::Conflict => Self::Conflict,
-            AppendReply::HigherVote(vote) => Self::HigherVote(vote),
+impl AppendReply {
+    /// Returns the result of a request with the entries after `prev_log_id` up to `last_log_id`.
+    ///
+    /// Returns `None` if the reply does not fit that request.
+    pub fn into_result(
+        self,
+        prev_log_id: Option<LogId>,
+        last_log_id: Option<LogId>,
+    ) -> Option<raft::AppendResult<Types>> {
+        match self {
+            Self::Success => Some(Ok(last_log_id)),
+            Self::PartialSuccess(last) => (prev_log_id..=last_log_id).contains(&last).then_some(Ok(last)),
+            Self::Conflict => prev_log_id.map(|log_id| Err(raft::AppendError::Conflict { log_id, hint: None })),
+            Self::HigherVote(vote) => Some(Err(raft::AppendError::HigherVote(vote))),
         }
     }
 }
 
 impl From<raft::VoteRequest<Types>> for VoteRequest {
-    fn from(raft::VoteRequest { vote, last_log_id, leadership_transfer }: raft::VoteRequest<Types>) -> Self {
-        Self { vote, last_log_id, leadership_transfer }
+    fn from(raft::VoteRequest { vote, last_log_id, leadership_transfer_from }: raft::VoteRequest<Types>) -> Self {
+        Self { vote, last_log_id, leadership_transfer: leadership_transfer_from.is_some() }
     }
 }
 
-impl From<VoteRequest> for raft::VoteRequest<Types> {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest) -> Self {
-        Self { vote, last_log_id, leadership_transfer }
+impl VoteRequest {
+    /// Returns openraft's request for a voter whose own vote is `own`.
+    ///
+    /// openraft needs to know which leader asked for the election, and the message does not name it. It is the leader
+    /// of the term before the candidate's, because a successor campaigns in the next term, and a term has one leader.
+    pub fn for_voter(self, own: Vote) -> raft::VoteRequest<Types> {
+        let Self { vote, last_log_id, leadership_transfer } = self;
+        let is_next_term = own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+        let leadership_transfer_from = (leadership_transfer && is_next_term).then_some(own);
+        raft::VoteRequest { vote, last_log_id, leadership_transfer_from }
     }
 }
 
@@ -206,5 +220,34 @@ impl SnapshotHeader {
     /// Returns openraft's description of the snapshot.
     pub fn into_meta(self) -> SnapshotMetaOf<Types> {
         SnapshotMetaOf::<Types> { last_log_id: self.last_log_id, last_membership: self.membership }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::type_config::alias::CommittedLeaderIdOf;
+
+    use super::*;
+
+    fn entry(index: u64) -> Option<LogId> {
+        Some(LogId::new(CommittedLeaderIdOf::<Types>::new(1), index))
+    }
+
+    #[test]
+    fn handover_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+        let authority = |leadership_transfer, own_term| {
+            let request = VoteRequest { vote: Vote::new(8, 2), last_log_id: None, leadership_transfer };
+            request.for_voter(Vote::new_committed(own_term, 1)).leadership_transfer_from
+        };
+        assert_eq!(authority(true, 7), Some(Vote::new_committed(7, 1)));
+        assert_eq!([authority(false, 7), authority(true, 6), authority(true, 8)], [None; 3]);
+    }
+
+    #[test]
+    fn reply_acknowledges_only_entries_that_were_sent() {
+        assert_eq!(AppendReply::Success.into_result(entry(3), entry(5)), Some(Ok(entry(5))));
+        let partial = |last| AppendReply::PartialSuccess(entry(last)).into_result(entry(3), entry(5));
+        assert_eq!([2, 4, 6].map(partial), [None, Some(Ok(entry(4))), None]);
+        assert_eq!(AppendReply::Conflict.into_result(None, entry(5)), None);
     }
 }

@@ -61,11 +61,13 @@ impl Peer for PeerServer {
     }
 
     async fn vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
-        self.0.core.cluster.raft.vote(request.into()).await.map(Into::into).map_err(stopped)
+        let cluster = &self.0.core.cluster;
+        cluster.raft.vote(request.for_voter(cluster.vote())).await.map(Into::into).map_err(stopped)
     }
 
     async fn pre_vote(self, _: Context, request: VoteRequest) -> Result<VoteReply, Stopped> {
-        self.0.core.cluster.raft.pre_vote(request.into()).await.map(Into::into).map_err(stopped)
+        let cluster = &self.0.core.cluster;
+        cluster.raft.pre_vote(request.for_voter(cluster.vote())).await.map(Into::into).map_err(stopped)
     }
 
     async fn transfer(self, _: Context, request: TransferRequest) -> Result<Result<(), TransferRefusal>, Stopped> {
