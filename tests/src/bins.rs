@@ -84,10 +84,7 @@ fn built_folder() -> PathBuf {
 
 /// Returns the output directory of the current Cargo profile.
 pub fn own_folder() -> PathBuf {
-    let own = std::env::current_exe().expect("the path of this executable is known");
-    let folder = own.parent().expect("the executable has a parent directory");
-    // Executables are in the profile's directory, and tests are in its `deps` subdirectory.
-    if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder }.to_owned()
+    cairn_skip::profile_folder().expect("the path of this executable is known")
 }
 
 fn compile(release: bool, targets: &[&str]) {

@@ -21,6 +21,14 @@ pub fn take_reports() -> io::Result<String> {
     }
 }
 
+/// Returns the output directory of this executable's Cargo profile, or the executable's own directory if it was copied.
+pub fn profile_folder() -> io::Result<PathBuf> {
+    let mut own = std::env::current_exe()?;
+    own.pop();
+    // Each test binary has a directory of its own below the profile's, which Cargo locks.
+    Ok(own.ancestors().find(|folder| folder.join(".cargo-lock").exists()).unwrap_or(&own).to_owned())
+}
+
 fn list() -> io::Result<PathBuf> {
-    Ok(std::env::current_exe()?.with_file_name(format!("skipped-{}", std::os::unix::process::parent_id())))
+    Ok(profile_folder()?.join(format!("skipped-{}", std::os::unix::process::parent_id())))
 }
