@@ -43,16 +43,16 @@ pub(super) async fn run(kube: &Kubernetes, cairn: &Client, host: &str, evict: bo
         let context = Context::new(kube, cairn);
         tokio::select! {
             () = await_role(cairn, &member, false) => tracing::info!("this node is no longer a voter"),
-            never = context.follow() => return never,
-            never = provision::run(&context) => return never,
-            never = expansion::run(&context) => return never,
-            never = reclaim::run(&context) => return never,
-            never = reservations::run(&context) => return never,
-            never = snapshots::run(&context) => return never,
-            never = aliases::run(&context) => return never,
-            never = backups::run(&context) => return never,
-            never = hosts::run(&context) => return never,
-            never = failover::run(&context, evict) => return never,
+            never = context.follow() => never,
+            never = provision::run(&context) => never,
+            never = expansion::run(&context) => never,
+            never = reclaim::run(&context) => never,
+            never = reservations::run(&context) => never,
+            never = snapshots::run(&context) => never,
+            never = aliases::run(&context) => never,
+            never = backups::run(&context) => never,
+            never = hosts::run(&context) => never,
+            never = failover::run(&context, evict) => never,
         }
     }
 }

@@ -117,9 +117,8 @@ impl Link {
 
     /// Connects within the soft time-out of `option`, then waits up to `limit` for the reply.
     ///
-    /// openraft may cancel a call at its hard time-out, and suggests the soft one so that a transport can clean up
-    /// first. [`lend`] cleans up in either case, so a reply may take the whole time: with the soft time-out, no heartbeat
-    /// would succeed on a link whose round trip exceeds three quarters of `raft.heartbeat`.
+    /// openraft suggests the soft time-out for replies too, but then no heartbeat would succeed on a link whose round
+    /// trip exceeds three quarters of `raft.heartbeat`. [`lend`] cleans up even if openraft cancels the call.
     async fn call<T, F>(
         &mut self,
         action: RPCTypes,

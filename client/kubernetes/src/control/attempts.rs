@@ -89,7 +89,7 @@ pub(super) async fn for_each<T: Resource>(cache: &Cache<T>, is_pending: fn(&T) -
         };
         tokio::select! {
             () = attempts.end_pass() => {}
-            never = finish => return never,
+            never = finish => never,
         }
     }
 }
