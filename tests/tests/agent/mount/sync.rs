@@ -5,6 +5,7 @@ use std::fs;
 use cairn_tests::agent::{Agent, process, until_gone};
 use cairn_tests::confined::{can_trace, traced};
 use cairn_tests::files::{self, BLOCK};
+use cairn_tests::peer::Peer;
 use cairn_tests::run::peak_kib;
 use cairn_tests::wait::until;
 use cairn_tests::{bins, store};
@@ -56,6 +57,28 @@ fn state_of_a_killed_agent_is_moved_aside_for_the_newest_version() {
     until_gone(process(&agent.until_output("serving")));
     let agent = machine.start(&cluster, SYNC);
     machine.execute(&agent, "grep -qx one data; grep -qx two ../state.replaced/data");
+}
+
+#[test]
+fn asynchronous_direct_write_with_o_dsync_is_saved_when_it_completes() {
+    // A write that extends the file would be synchronous.
+    const SUBMIT: &str = r#"truncate -s 4096 data; sync data; python3 -c '
+import ctypes, mmap, os, struct
+IO_SETUP, IO_SUBMIT, IO_GETEVENTS = (206, 209, 208) if os.uname().machine == "x86_64" else (0, 2, 4)
+syscall, context, page = ctypes.CDLL(None).syscall, ctypes.c_ulong(), mmap.mmap(-1, 4096)
+page.write(b"x" * 4096)
+data = os.open("data", os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
+address = ctypes.addressof(ctypes.c_char.from_buffer(page))
+write = ctypes.c_char_p(struct.pack("16xH2xIQQ24x", 1, data, address, 4096))
+assert syscall(IO_SETUP, 1, ctypes.byref(context)) == 0
+assert syscall(IO_SUBMIT, context, 1, ctypes.byref(write)) == 1
+assert syscall(IO_GETEVENTS, context, 1, 1, ctypes.create_string_buffer(32), None) == 1
+'"#;
+    let Some((cluster, machine)) = Peer::command("python3").and_then(|_| Machine::shared("aio")) else { return };
+    let agent = machine.start(&cluster, SYNC);
+    machine.execute(&agent, SUBMIT);
+    assert!(machine.saved(&cluster, "data") == "x".repeat(4096), "the write has completed before it was saved");
+    machine.stop(agent);
 }
 
 #[test]
