@@ -2,8 +2,8 @@
 //!
 //! The head is replaced last. A failed download therefore disturbs no other machine, and each step can be repeated.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking, Which};
@@ -31,6 +31,10 @@ pub(super) struct Take<'a> {
     pub(super) meter: Arc<Meter>,
     pub(super) has_recorded_start: AtomicBool,
     pub(super) has_read_tip: AtomicBool,
+    /// Whether any attempt has found another cluster's head. A failed one may have replaced it.
+    pub(super) was_foreign: AtomicBool,
+    /// The segment that an earlier attempt has imported. The former writer may have continued the history since.
+    pub(super) imported: Mutex<Option<SegmentId>>,
 }
 
 /// Returns `false` for a segment that was only imported. The take of its head may have failed.
@@ -69,7 +73,8 @@ impl Take<'_> {
         let core = &self.service.core;
         let segment = state.by_name(name).map(Arc::as_ref);
         let is_empty = tip.version == Version::NONE;
-        let was_foreign = tip.head().is_some_and(|head| head.terms.cluster != core.cluster.id());
+        let is_foreign = tip.head().is_some_and(|head| head.terms.cluster != core.cluster.id());
+        let was_foreign = self.was_foreign.fetch_or(is_foreign, Ordering::Relaxed) || is_foreign;
         if options.only_import && (is_empty || segment.is_some_and(has_had_owner)) {
             return Ok(Taking::Done(None));
         }
@@ -79,7 +84,7 @@ impl Take<'_> {
             return Ok(leased);
         }
         let mut imported = None;
-        let has_other_pins = was_foreign && self.histories.setup.is_mirrored() && !tip.keeps_same_versions(segment);
+        let has_other_pins = is_foreign && self.histories.setup.is_mirrored() && !tip.keeps_same_versions(segment);
         if !tip.is_continued_by(state, segment) || ((options.roll_back_to.is_some() || has_other_pins) && !is_empty) {
             imported = Some(self.import(tip, state, segment).await?);
         } else if is_empty && segment.is_none_or(|segment| segment.head == Version::NONE) {
@@ -89,6 +94,9 @@ impl Take<'_> {
         let segment =
             state.by_name(name).filter(|it| options.roll_back_to.is_some() || tip.is_continued_by(&state, Some(it)));
         let segment = segment.ok_or_else(|| Error::unavailable(format!("{name} has changed during its import")))?;
+        if imported.is_some() {
+            *self.imported.lock().unwrap_or_else(PoisonError::into_inner) = Some(segment.id);
+        }
         let uploader = self.histories.uploader(segment);
         if options.roll_back_to.is_some() {
             uploader.expect_rollback(tip);
@@ -149,7 +157,8 @@ impl Take<'_> {
 
     async fn import(&self, tip: &Tip, state: &State, outdated: Option<&Segment>) -> Result<Version, Error> {
         let TakeHistory { name, options, .. } = self.request;
-        if outdated.is_some() && !options.replace {
+        let own = *self.imported.lock().unwrap_or_else(PoisonError::into_inner);
+        if outdated.is_some_and(|segment| own != Some(segment.id) || has_had_owner(segment)) && !options.replace {
             return Err(Error::new(
                 Code::Conflict,
                 format!("this cluster's {name} does not continue the history of that name"),

@@ -44,16 +44,17 @@ pub(super) async fn restore(
     let Resolved { name, labels } = choose_name(context, &reference).await?;
     // Even if this cluster has the name, another one may have continued it.
     let options = TakeOptions { force: mode == Restore::Auto, ..TakeOptions::default() };
+    // The download may take longer than `LIVE_AGE_MAX`.
+    let began = SystemTime::now();
     let taken = match context.cairn.with_timeout(BUCKET_TIMEOUT).take_history(&name, options, None, drop).await {
         Err(error) if error.code == Code::NotFound => return Ok((name, None)),
         taken => taken.map_err(|error| explain(&name, error))?,
     };
     let Some(newest) = context.cairn.show(&name).await?.versions.pop() else { return Ok((name, None)) };
-    let age =
-        SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(newest.created.0)).unwrap_or_default();
+    let age = began.duration_since(UNIX_EPOCH + Duration::from_millis(newest.created.0)).unwrap_or_default();
     if taken.is_some_and(|taken| taken.was_foreign) && age <= LIVE_AGE_MAX {
         let message = format!(
-            "another cluster saved {name} only {} s ago, and may still run; this cluster has taken its backup away. If \
+            "another cluster saved {name} only {} s before this claim, and may still run; this cluster has taken its backup away. If \
              that was a mistake, delete this claim, and run `cairn global adopt {name} --force` in that cluster",
             age.as_secs()
         );
