@@ -98,7 +98,9 @@ async fn fill(
         let origin = earlier.as_ref().map(|earlier| format!("version {} of an earlier claim", earlier.version));
         return Ok(Filled { name, origin, capacity: earlier.and_then(|earlier| earlier.capacity) });
     };
-    let filled = Filled { name, origin: Some(format!("the {} {}", wanted.kind, wanted.name)), capacity: None };
+    // A rollback to the replaced version needs its room.
+    let capacity = earlier.as_ref().and_then(|earlier| earlier.capacity.clone());
+    let filled = Filled { name, origin: Some(format!("the {} {}", wanted.kind, wanted.name)), capacity };
     // Only the reclaim of a volume deletes the copy.
     context.api.check_creation::<Volume>(&volume_for(claim, class, &filled)).await?;
     let name = &filled.name;
