@@ -6,11 +6,14 @@ use serde_json::json;
 
 use crate::names::{DRIVER, FINALIZER, PROVISIONED_BY};
 use crate::objects::Volume;
+use crate::pending_copies::LATE_CLONE_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reclaim {
     /// Delete the PersistentVolume, and keep the segment.
     Object,
+    /// Also delete the segment if the bucket has its newest version, from which a later claim continues.
+    ObjectAndUploadedData,
     ObjectAndData,
     /// Also delete the history in global storage.
     Everything,
@@ -37,6 +40,10 @@ pub(crate) fn plan<'a>(
         && volume.spec.persistent_volume_reclaim_policy == "Delete"
         && metadata.annotation(PROVISIONED_BY) == Some(DRIVER)
     {
+        let awaits_clones = volume.status.phase_since().is_some_and(|release| now < release + LATE_CLONE_MAX);
+        if awaits_clones && !metadata.is_terminating() {
+            return None;
+        }
         let is_shared = all.any(|other| other.metadata.uid != metadata.uid && other.segment() == volume.segment());
         return if is_shared { Some(Reclaim::Object) } else { plan_deletion(volume, now) };
     }
@@ -58,7 +65,11 @@ fn plan_deletion(volume: &Volume, now: SystemTime) -> Option<Reclaim> {
     };
     // The teardown of a cluster deletes its volumes, and must leave their backups.
     if volume.metadata.is_terminating() {
-        return Some(Reclaim::ObjectAndData);
+        return Some(if parameters.restore.is_some() {
+            Reclaim::ObjectAndUploadedData
+        } else {
+            Reclaim::ObjectAndData
+        });
     }
     let age = volume.status.phase_since().and_then(|since| now.duration_since(since).ok());
     (age >= Some(period)).then_some(Reclaim::Everything)
@@ -71,6 +82,10 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+
+    fn in_an_hour() -> SystemTime {
+        UNIX_EPOCH + Duration::from_hours(1)
+    }
 
     fn volume(phase: &str, policy: &str, is_deleted: bool) -> Volume {
         volume_with(phase, policy, is_deleted, &json!({}))
@@ -106,7 +121,15 @@ mod tests {
             ("Available", "Delete", true, Some(Reclaim::Object)),
         ] {
             let volume = volume(phase, policy, is_deleted);
-            assert_eq!(plan(&volume, [&volume].into_iter(), UNIX_EPOCH), expected, "{phase} {policy} {is_deleted}");
+            assert_eq!(plan(&volume, [&volume].into_iter(), in_an_hour()), expected, "{phase} {policy} {is_deleted}");
+        }
+    }
+
+    #[test]
+    fn released_volume_waits_for_a_late_clone_unless_it_is_deleted() {
+        for (is_deleted, expected) in [(false, None), (true, Some(Reclaim::ObjectAndData))] {
+            let volume = volume("Released", "Delete", is_deleted);
+            assert_eq!(plan(&volume, [&volume].into_iter(), UNIX_EPOCH + LATE_CLONE_MAX / 2), expected);
         }
     }
 
@@ -116,15 +139,14 @@ mod tests {
         let mut adopter = released.clone();
         adopter.metadata.uid = "static".into();
         adopter.metadata.annotations.clear();
-        assert_eq!(plan(&adopter, [&adopter].into_iter(), UNIX_EPOCH), None);
-        assert_eq!(plan(&released, [&released, &adopter].into_iter(), UNIX_EPOCH), Some(Reclaim::Object));
+        assert_eq!(plan(&adopter, [&adopter].into_iter(), in_an_hour()), None);
+        assert_eq!(plan(&released, [&released, &adopter].into_iter(), in_an_hour()), Some(Reclaim::Object));
         released.spec.claim_ref = None;
-        assert_eq!(plan(&released, [&released].into_iter(), UNIX_EPOCH), None);
+        assert_eq!(plan(&released, [&released].into_iter(), in_an_hour()), None);
     }
 
     #[test]
     fn parameters_keep_the_data_of_a_deleted_claim() {
-        let now = UNIX_EPOCH + Duration::from_secs(3600);
         for (parameters, is_deleted, expected) in [
             (json!({ "keepDeleted": "2h" }), false, None),
             (json!({ "keepDeleted": "2h" }), true, Some(Reclaim::ObjectAndData)),
@@ -132,10 +154,11 @@ mod tests {
             (json!({ "keepDeleted": "1h" }), true, Some(Reclaim::ObjectAndData)),
             (json!({ "restore": "auto" }), false, Some(Reclaim::Object)),
             (json!({ "restore": "auto", "keepDeleted": "1h" }), false, Some(Reclaim::Everything)),
+            (json!({ "restore": "auto", "keepDeleted": "2h" }), true, Some(Reclaim::ObjectAndUploadedData)),
             (json!({ "ofALaterRelease": "" }), false, Some(Reclaim::Object)),
         ] {
             let volume = volume_with("Released", "Delete", is_deleted, &parameters);
-            assert_eq!(plan(&volume, [&volume].into_iter(), now), expected, "{parameters} {is_deleted}");
+            assert_eq!(plan(&volume, [&volume].into_iter(), in_an_hour()), expected, "{parameters} {is_deleted}");
         }
     }
 }

@@ -245,6 +245,11 @@ impl Volume {
         parameters::parse(&attributes.unwrap_or_default()).ok()
     }
 
+    /// Returns whether the volume has `restore`, so that its backup follows it to another claim.
+    pub(super) fn is_followed_by_backup(&self) -> bool {
+        self.parameters().is_some_and(|parameters| parameters.restore.is_some())
+    }
+
     /// Returns the label with which hosts refuse this volume's pods. Volumes of release 0.3.0 have none.
     pub(super) fn elsewhere_label(&self) -> Option<&str> {
         let rules = self.spec.node_affinity.pointer("/required/nodeSelectorTerms/0/matchExpressions")?.as_array()?;

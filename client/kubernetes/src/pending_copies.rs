@@ -1,12 +1,17 @@
-//! Finds the clones and snapshots that were requested before their source's claim was deleted.
+//! Finds the clones and snapshots that were requested together with the deletion of their source's claim.
 //!
 //! One change of the manifests may add a clone and delete its source. The released volume then stays until the copy is
 //! complete or deleted. A finalizer on the claim would come too late, and would block its namespace after an
 //! uninstallation.
 
+use std::time::Duration;
+
 use crate::api::{Api, Error};
 use crate::names::{DRIVER, SOURCE_ANNOTATION};
 use crate::objects::{Claim, Content, Metadata, ObjectRef, Resource, Snapshot, Volume};
+
+/// Time after a volume's release in which a new clone still gets its data. Argo CD prunes before it creates.
+pub(crate) const LATE_CLONE_MAX: Duration = Duration::from_secs(20);
 
 /// Describes one copy that waits for a released volume. It asks the API server, because a cache may lack that copy.
 pub(crate) async fn find(api: &Api, volume: &Volume) -> Result<Option<String>, Error> {
@@ -48,19 +53,27 @@ pub(crate) async fn clones(api: &Api, volume: &Volume) -> Result<Vec<Claim>, Err
 
 /// Returns whether a snapshot names the claim that a volume has, or had when the snapshot was created.
 pub(crate) fn is_source_of_snapshot(volume: &Volume, snapshot: &Snapshot) -> bool {
-    is_meant(volume, &snapshot.metadata, &snapshot.spec.source.persistent_volume_claim_name)
+    is_meant(volume, &snapshot.metadata, &snapshot.spec.source.persistent_volume_claim_name, Duration::ZERO)
 }
 
-/// Returns whether a claim is a clone of the claim that a volume has, or had when the clone was created.
+/// Returns whether a claim is a clone of the claim that a volume has, or had until shortly before the clone's creation.
 pub(crate) fn is_source_of(volume: &Volume, clone: &Claim) -> bool {
     clone.spec.data_source_ref.as_ref().is_some_and(|source| {
-        source.is_claim() && source.name != clone.metadata.name && is_meant(volume, &clone.metadata, &source.name)
+        source.is_claim()
+            && source.name != clone.metadata.name
+            && is_meant(volume, &clone.metadata, &source.name, LATE_CLONE_MAX)
     })
 }
 
+/// Returns whether a clone was created after the volume's release. It may then mean a new claim of the same name.
+pub(crate) fn is_late(volume: &Volume, clone: &Claim) -> bool {
+    volume.released_claim().is_some() && clone.metadata.created() > volume.status.phase_since()
+}
+
 /// Returns whether a request that names a claim in its own namespace means this volume.
-fn is_meant(volume: &Volume, request: &Metadata, claim: &str) -> bool {
-    let was_in_time = || volume.status.phase_since().is_some_and(|release| request.created() <= Some(release));
+fn is_meant(volume: &Volume, request: &Metadata, claim: &str, delay_max: Duration) -> bool {
+    let was_in_time =
+        || volume.status.phase_since().is_some_and(|release| request.created() <= Some(release + delay_max));
     let known = volume.bound_claim().or_else(|| volume.released_claim().filter(|_| was_in_time()));
     known.is_some_and(|known| known.namespace == request.namespace && known.name == claim)
 }
@@ -91,10 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_volume_is_the_source_of_clones_that_were_created_before_its_release() {
+    fn released_volume_is_the_source_of_clones_that_were_created_until_shortly_after_its_release() {
         for (facts, expected) in [
             ("", true),
-            ("same-second", true),
+            ("shortly-after", true),
             ("later", false),
             ("later bound", true),
             ("elsewhere", false),
@@ -110,7 +123,7 @@ mod tests {
                     "lastPhaseTransitionTime": "2027-01-01T00:00:05Z",
                 },
             });
-            let second = choose("later", "06", choose("same-second", "05", "04"));
+            let second = choose("later", "26", choose("shortly-after", "25", "04"));
             let clone = json!({
                 "metadata": {
                     "namespace": choose("elsewhere", "other", "shop"),

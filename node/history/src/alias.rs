@@ -57,6 +57,11 @@ impl History {
         Ok((name == self.name).then_some((target, labels)))
     }
 
+    /// Returns the alias that this history has got last, even if that leads to another history now.
+    pub async fn alias(&self) -> Result<Name, Error> {
+        Ok(self.read_link(&self.name, ALIAS).await?.link.name)
+    }
+
     /// Returns the writes after which `alias` leads to this history, or `None` if it does already.
     pub async fn plan_alias(&self, alias: &Name, labels: Labels) -> Result<Option<AliasChange>, Error> {
         // The former alias ends first, so that two names never lead to one history.

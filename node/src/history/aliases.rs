@@ -11,14 +11,27 @@ use crate::global::{GlobalError, is_there};
 impl Histories {
     /// Returns the history to which an alias leads, with its labels.
     pub(crate) async fn resolve_alias(&self, alias: &Name) -> Result<Option<(Name, Labels)>, Error> {
+        self.read_links(alias, self.history(alias).resolve()).await
+    }
+
+    /// Returns the alias that a history has got last.
+    pub(crate) async fn alias_of(&self, name: &Name) -> Result<Name, Error> {
+        self.read_links(name, self.history(name).alias()).await
+    }
+
+    async fn read_links<T>(
+        &self,
+        name: &Name,
+        read: impl Future<Output = Result<T, cairn_node_history::Error>>,
+    ) -> Result<T, Error> {
         self.global.wait_for_first_check().await;
         let tier = self.tier()?;
-        let resolved = self.briefly(self.history(alias).resolve()).await.map_err(|error| explain(alias, error))?;
+        let found = self.briefly(read).await.map_err(|error| explain(name, error))?;
         // A store that has disappeared would have no aliases.
         if !is_there(&self.global, &*self.setup.objects, tier).await {
             return Err(Error::unavailable(GlobalError::Changed.to_string()));
         }
-        Ok(resolved)
+        Ok(found)
     }
 
     /// Gives a history its alias, unless another cluster holds that history.

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::{
-    HistoryStatus, PurgeHistory, ReadHistory, ReleaseHistory, Resolved, SetAlias, TakeHistory, Taking,
+    HistoryStatus, PurgeHistory, ReadHistory, ReleaseHistory, RemoveIfUploaded, Resolved, SetAlias, TakeHistory,
+    Taking,
 };
 use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
 use cairn_client_protocol::backoff::Backoff;
 use cairn_node_history::Admission;
 use cairn_store::archive::history::CursorState;
+use cairn_store::meta::{Command, Scope};
 use cairn_store::name::Name;
 use cairn_store::plan::archive::lag::unarchived_for;
 use cairn_store::segment::{Epoch, Segment};
@@ -140,6 +142,23 @@ impl Service {
     pub(super) async fn resolve_alias(&self, alias: &Name) -> Result<Option<Resolved>, Error> {
         let resolved = self.histories(|_| true)?.resolve_alias(alias).boxed().await?;
         Ok(resolved.map(|(name, labels)| Resolved { name, labels }))
+    }
+
+    pub(super) async fn show_alias(&self, name: &Name) -> Result<Name, Error> {
+        self.histories(|_| true)?.alias_of(name).boxed().await
+    }
+
+    pub(super) async fn remove_if_uploaded(&self, request: RemoveIfUploaded) -> Result<bool, Error> {
+        let RemoveIfUploaded { request: id, name, wait } = request;
+        let (tip, state) = self.histories(|role| role == HistoryRole::Member)?.read_tip(&name).boxed().await?;
+        let segment = state.by_name(&name).ok_or_else(|| no_such_name(&name))?;
+        // The tip has no description if its object is damaged.
+        let is_uploaded = tip.newest().is_some_and(|(_, version)| version == segment.head)
+            && tip.is_continued_by(&state, Some(segment));
+        let Some(newest) = segment.versions.get(&segment.head).filter(|_| is_uploaded) else { return Ok(false) };
+        let scope = Scope::IfNewest(newest.digest);
+        let unregister = |request, segment| Command::Unregister { request, segment, scope };
+        self.change(&name, id, "remove if uploaded", wait, unregister).await.map(|_| true)
     }
 
     /// Replaces the head before a lease is granted or renewed, if that lease has to fence other machines (R5).

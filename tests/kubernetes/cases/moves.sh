@@ -95,6 +95,90 @@ case_backup_follows_its_volume() {
     expect "the earlier history" "$(cat "$bucket/earlier/note")" earlier
 }
 
+case_moved_backup_outlives_an_earlier_volume() {
+    local volume earlier parameters='restore: auto, every: 1s, keepDeleted: 1s' HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    start_app db 1 "$parameters"
+    write_note db earlier
+    await_upload db
+    stop_app db
+    release_volume db
+    earlier=$volume
+
+    use_namespace mover
+    start_app db 1 "$parameters"
+    stop_app db
+    release_volume db
+    namespace=shop
+    bind_volume db db
+    app db db
+    write_note db newest
+    await_upload db
+    # Only now does the earlier volume expire.
+    quietly kubectl patch pv "$earlier" --patch 'spec: {persistentVolumeReclaimPolicy: Delete}'
+    await "the earlier volume is deleted" is_gone "pv/$earlier"
+    quietly outside "${CAIRN_RELEASED:?run tests/build-releases.sh}/0.4.0/cairn" load "$(name_of db)" \
+        --from "$BUCKET_URL" --out "$bucket/loaded"
+    expect "the note that 0.4.0 reads" "$(cat "$bucket/loaded/note")" newest
+
+    lose_cluster
+    use_namespace shop
+    start_app db 1 "$parameters"
+    expect_note db newest
+}
+
+case_move_that_the_bucket_has_missed() {
+    local volume HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    start_app db 1 'restore: auto, every: 1s'
+    write_note db moved
+    await_upload db
+    stop_app db
+    release_volume db
+    stop_bucket
+    use_namespace store
+    bind_volume db db
+    await_claim_event db NotBackedUp 'may not know'
+    quietly k delete pvc db
+    await "$volume is released" prints Released field "pv/$volume" .status.phase
+    start_bucket
+    namespace=default await_event "PersistentVolume/$volume" VolumeFailedDelete 'has not recorded'
+    claim db db
+    await_claim_event db ProvisioningFailed 'has not recorded'
+    quietly k delete pvc db
+    namespace=shop
+    claim db db
+    await_claim_event db ProvisioningFailed 'was last bound to another claim'
+
+    namespace=store
+    bind_volume db db
+    app db db
+    expect_note db moved
+    namespace=shop
+    app db db
+    expect_no_note db
+}
+
+case_teardown_leaves_the_backup() {
+    local volume parameters='restore: auto, every: 1s, keepDeleted: 1h' HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    start_app db 1 "$parameters"
+    write_note db kept
+    stop_app db
+    await "the last save is uploaded" prints 0 unarchived_ms "$(name_of db)"
+    volume=$(volume_of db)
+    quietly k delete pvc db
+    await "$volume is released" prints Released field "pv/$volume" .status.phase
+    quietly kubectl delete pv "$volume"
+    expect "names" "$(names_in_namespace)" 0
+    claim db db
+    app db db
+    expect_note db kept
+}
+
 case_claims_that_continue_a_volume() {
     local volume name version HOSTS=(1)
     use_bucket
@@ -119,16 +203,21 @@ case_claims_that_continue_a_volume() {
     write_note db precious
     stop_app db
     name=$(name_of db)
-    await "the last save is uploaded" prints 0 unarchived_ms "$name"
-    version=$(segment "$name" .head)
     start_app seed 1 'every: 1s'
     write_note seed seed
+    resize db 2Gi
+    await "the volume has grown" prints 2Gi field "pv/$(volume_of db)" .spec.capacity.storage
+    app db db
+    await_upload db
+    stop_app db
+    version=$(segment "$name" .head)
     quietly k delete pvc db
     clone_claim db db seed
     quietly k annotate pvc db "$DRIVER/source=use"
     await_claim_event db DataReplaced "cairn rollback $name --version $version"
     app db db
     expect_note db seed
+    expect "the room for a rollback" "$(field pvc/db .status.capacity.storage)" 2Gi
     for _ in 1 2; do await_save db; done
     stop_app db
     quietly cairn rollback "$name" --version "$version"

@@ -129,6 +129,23 @@ case_copies_under_each_leader() {
 }
 
 # The clones' class is missing at first, so their source is certainly deleted before they are filled.
+case_clone_that_follows_the_pruning_of_its_source() {
+    local volume
+    use_chart
+    start_app old 1 'every: never'
+    write_note old only-copy
+    volume=$(volume_of old)
+    stop_app old
+    quietly k delete pvc old
+    await "$volume is released" prints Released field "pv/$volume" .status.phase
+    # Kubernetes records times in whole seconds.
+    await "a later second begins" exceeds "$(date +%s)" date +%s
+    clone_claim new old old
+    app new new
+    expect_note new only-copy
+    await "the source is deleted" is_gone "pv/$volume"
+}
+
 case_source_outlives_its_pending_copies() {
     local volume name
     use_chart

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cairn_client_protocol::api::history::SetAlias;
+use cairn_client_protocol::api::history::{SetAlias, ShowAlias};
 use cairn_client_terminal::report::Report;
 
 use super::attempts::Attempts;
@@ -21,6 +21,8 @@ use crate::sharing;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time for which a failure is not reported, because another host may be writing the same alias.
 const QUIET_WAIT: Duration = Duration::from_secs(15);
+/// Time for which a check retries an unreachable bucket.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(context: &Context<'_>) -> ! {
     let mut attempts = Attempts::default();
@@ -54,6 +56,26 @@ fn request_for(volume: &Volume) -> Option<SetAlias> {
     let alias = names::lasting_segment_of(&claim.namespace, &claim.name).parse().ok()?;
     let labels = [(CAPACITY_LABEL.into(), volume.spec.capacity.storage.clone())].into();
     Some(SetAlias { name: volume.name()?, alias, labels })
+}
+
+/// Fails if the bucket has not recorded that a released volume was moved to its last claim.
+///
+/// Only the PersistentVolume then knows whose data that is. Whether a later claim has had other data is unknown, so the
+/// move cannot be recorded now.
+pub(super) async fn check_recorded(context: &Context<'_>, volume: &Volume) -> Result<(), Report> {
+    let claim = volume.released_claim().filter(|_| volume.is_followed_by_backup());
+    let Some((claim, name)) = claim.zip(volume.name()) else { return Ok(()) };
+    let alias = names::lasting_segment_of(&claim.namespace, &claim.name);
+    if name.as_str() == alias
+        || context.cairn.with_timeout(CHECK_TIMEOUT).send(&ShowAlias { name }).await?.as_str() == alias
+    {
+        return Ok(());
+    }
+    let (volume, namespace, claim) = (&volume.metadata.name, &claim.namespace, &claim.name);
+    Err(Report::invalid(
+        format!("volume {volume} was moved to the claim {namespace}/{claim}, but the bucket has not recorded that"),
+        "bind that volume again to continue its data, or delete it",
+    ))
 }
 
 /// Returns `false` if the volume has changed. A stale cache must not bring its former claim back.

@@ -5,10 +5,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use cairn_client_protocol::api::history::RemoveIfUploaded;
 use cairn_client_protocol::api::{self, Code};
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 
+use super::aliases;
 use super::attempts::Attempts;
 use super::context::Context;
 use crate::api::{Deletion, Error};
@@ -67,11 +69,14 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     }
     if same.len() == 1 {
         check_left(context, volume).await?;
+        if reclaim == Reclaim::Object && !metadata.is_terminating() {
+            aliases::check_recorded(context, volume).await?;
+        }
     }
     if reclaim.deletes_data()
         && let Some(name) = volume.name()
     {
-        match delete_unless_pinned(context, volume, &name).await {
+        match delete_unless_pinned(context, volume, &name, reclaim).await {
             // The object stays as a reminder, until the operator deletes it.
             Ok(false) if !metadata.is_terminating() => return Ok(()),
             Err(error) if error.code != Code::NotFound => return Err(error.into()),
@@ -107,8 +112,9 @@ async fn report_hold(context: &Context<'_>, volume: &Volume) -> Result<(), Error
 }
 
 async fn has_heir(context: &Context<'_>, volume: &Volume) -> Result<bool, Error> {
-    let is_lasting = volume.parameters().is_some_and(|parameters| parameters.restore.is_some());
-    let Some(former) = volume.spec.claim_ref.as_ref().filter(|_| is_lasting) else { return Ok(false) };
+    let Some(former) = volume.spec.claim_ref.as_ref().filter(|_| volume.is_followed_by_backup()) else {
+        return Ok(false);
+    };
     let claim = context.api.get::<Claim>(&former.namespace, &former.name).await?;
     Ok(claim.is_some_and(|claim| claim.spec.volume_name.is_empty()))
 }
@@ -125,14 +131,28 @@ async fn check_left(context: &Context<'_>, volume: &Volume) -> Result<(), Report
 }
 
 /// Returns whether the segment was deleted.
-async fn delete_unless_pinned(context: &Context<'_>, volume: &Volume, name: &Name) -> Result<bool, api::Error> {
+async fn delete_unless_pinned(
+    context: &Context<'_>,
+    volume: &Volume,
+    name: &Name,
+    reclaim: Reclaim,
+) -> Result<bool, api::Error> {
     let Context { cairn, kube, .. } = context;
     let versions = cairn.show(name).await?.versions;
     let agent_pins = cairn.steering(name).await?.agent_pins;
     let pinned = versions.iter().filter(|it| it.pinned && !agent_pins.contains(&it.version));
     let pinned: Vec<_> = pinned.map(|it| it.version.to_string()).collect();
     if pinned.is_empty() {
-        cairn.remove(cairn.new_request(), name, None).await?;
+        if reclaim != Reclaim::ObjectAndUploadedData {
+            cairn.remove(cairn.new_request(), name, None).await?;
+        } else if !remove_if_uploaded(context, name).await {
+            let message = format!(
+                "{name} outlives its volume, because the bucket may lack its newest version; a new claim continues it, and `cairn rm {name}` deletes it"
+            );
+            kube.events()
+                .report(Subject::Volume(volume.metadata.reference()), Event::warning("NotBackedUp", message));
+            return Ok(false);
+        }
         tracing::info!(%name, volume = volume.metadata.name, "deleted the data of a released volume");
         return Ok(true);
     }
@@ -143,6 +163,16 @@ async fn delete_unless_pinned(context: &Context<'_>, volume: &Volume, name: &Nam
     );
     kube.events().report(Subject::Volume(volume.metadata.reference()), Event::warning("VolumePinned", message));
     Ok(false)
+}
+
+/// Returns whether the segment was deleted. A bucket that is gone must not block the teardown of a cluster.
+async fn remove_if_uploaded(context: &Context<'_>, name: &Name) -> bool {
+    let cairn = context.cairn;
+    let request = RemoveIfUploaded { request: cairn.new_request(), name: name.clone(), wait: cairn.wait_in_all() };
+    cairn.send(&request).await.unwrap_or_else(|error| {
+        tracing::warn!(%name, %error, "cannot delete the data of a deleted volume");
+        error.code == Code::NotFound
+    })
 }
 
 /// Warns that a deleted claim will disappear with its pod, while the data can still be kept.

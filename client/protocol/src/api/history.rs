@@ -195,6 +195,26 @@ pub struct Resolved {
     pub labels: Labels,
 }
 
+/// Requests the alias that a history has got last, which is its own name if it has got none. Since release 0.5.0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShowAlias {
+    /// The history.
+    pub name: Name,
+}
+
+/// Removes a name from the cluster, and leaves its history to be continued. Since release 0.5.0.
+///
+/// The reply is `false`, and the name stays, if the history lacks its newest version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveIfUploaded {
+    /// The request's id.
+    pub request: RequestId,
+    /// The name.
+    pub name: Name,
+    /// Longest time to wait for the cluster.
+    pub wait: Duration,
+}
+
 /// Makes the contacted node upload its pending versions now, in any layout, as it does at its stop. Since release 0.5.0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishUploads {

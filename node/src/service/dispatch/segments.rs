@@ -4,8 +4,8 @@ use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowF
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client_protocol::api::history::{
-    FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, ResolveAlias, SetAlias, ShowHistory,
-    TakeHistory,
+    FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, RemoveIfUploaded, ResolveAlias, SetAlias,
+    ShowAlias, ShowHistory, TakeHistory,
 };
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
@@ -283,6 +283,19 @@ impl Handle for SetAlias {
 impl Handle for ResolveAlias {
     async fn handle(self, service: &Service) -> Reply<Self> {
         service.guard(Asked::operate("resolve alias", &self.alias), service.resolve_alias(&self.alias)).await
+    }
+}
+
+impl Handle for ShowAlias {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        service.guard(Asked::operate("show alias", &self.name), service.show_alias(&self.name)).await
+    }
+}
+
+impl Handle for RemoveIfUploaded {
+    async fn handle(mut self, service: &Service) -> Reply<Self> {
+        let asked = service.change_of("rm", &[Right::Rm], &self.name, &mut self.request);
+        service.guard(asked, service.remove_if_uploaded(self)).await
     }
 }
 

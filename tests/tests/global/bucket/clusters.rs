@@ -4,7 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use cairn_client_protocol::api::Code;
-use cairn_client_protocol::api::history::{FinishUploads, Missing, RegisterNew, ResolveAlias, Resolved, SetAlias};
+use cairn_client_protocol::api::history::{
+    FinishUploads, Missing, RegisterNew, RemoveIfUploaded, ResolveAlias, Resolved, SetAlias, ShowAlias, TakeOptions,
+};
 use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
 use cairn_store::name::Name;
@@ -12,10 +14,11 @@ use cairn_store::segment::{Kind, Version};
 use cairn_tests::agent::{Agent, words};
 use cairn_tests::bucket::Bucket;
 use cairn_tests::cluster::gone;
-use cairn_tests::store::{Tiered, until_healthy, until_reached, until_unhealthy, url_of};
+use cairn_tests::store::{S3, Tiered, until_healthy, until_reached, until_unhealthy, url_of};
 use cairn_tests::wait::until;
 use cairn_tests::{Cluster, files};
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::{PROGRAM, load, resume, save, start, stop, upload, write};
 
@@ -185,6 +188,51 @@ async fn node_finishes_its_uploads_on_request_or_names_the_missing_version() {
 }
 
 #[tokio::test]
+async fn name_is_removed_without_its_history_only_once_that_has_its_newest_version() {
+    let bucket = Bucket::in_directory();
+    let cluster = cluster_with_a_pending_upload(&bucket);
+    let client = Client::new(vec![cluster.node("n1").endpoint], Duration::from_secs(120));
+    let remove = async || {
+        let (request, wait) = (client.new_request(), client.wait_in_all());
+        client.send(&RemoveIfUploaded { request, name: "app".parse().unwrap(), wait }).await.unwrap()
+    };
+    assert!(!remove().await);
+    client.send(&FinishUploads { wait: client.wait() }).await.unwrap();
+    assert!(remove().await);
+    cluster.cairn("n1", ["show", "app"]).expect(3);
+    cluster.cairn("n2", ["global", "adopt", "app"]).expect(0);
+    assert_eq!(cluster.cairn("n3", ["load", "app", "--out", "-"]).expect(0).text(), "two");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn take_gets_the_version_that_the_former_cluster_uploads_after_the_import() {
+    let server = S3::start();
+    let (url, env) = (server.url(), server.env());
+    let bucket = Bucket::at(url.clone(), env.clone());
+    let key = bucket.key_file();
+    let settings = [("global.layout", "history"), ("global.key", key.to_str().unwrap())];
+    let [former, next] =
+        [(); 2].map(|()| Tiered { nodes: 1, storage: 0, settings: &settings, env: &env, ..Tiered::at(&url) }.start());
+    let state = bucket.folder("a").join("state");
+    let save = |text| {
+        write(&bucket, "a", text);
+        former.cairn("n1", ["save", "app", state.to_str().unwrap(), "--replicas", "0", "--ack", "global"]).expect(0);
+    };
+    save("one");
+
+    // The probe of the store comes between the import and the head.
+    server.faults(json!({ "status": 503, "key_contains": "app/probe" }));
+    let client = Client::new(vec![next.node("n1").endpoint], Duration::from_secs(120));
+    let options = TakeOptions { force: true, ..TakeOptions::default() };
+    let take = tokio::spawn(async move { client.take_history(&"app".parse().unwrap(), options, None, drop).await });
+    until("the first version is imported", || (next.cairn("n1", ["show", "app"]).code == 0).then_some(()));
+    save("two");
+    server.heal();
+    assert!(take.await.unwrap().unwrap().unwrap().was_foreign);
+    assert_eq!(next.cairn("n1", ["load", "app", "--out", "-"]).expect(0).text(), "two");
+}
+
+#[tokio::test]
 async fn only_the_cluster_that_holds_a_history_changes_its_alias() {
     let bucket = Bucket::in_directory();
     let [name, alias]: [Name; 2] = ["app", "other"].map(|name| name.parse().unwrap());
@@ -200,5 +248,6 @@ async fn only_the_cluster_that_holds_a_history_changes_its_alias() {
     let refused = client.send(&SetAlias { alias: name.clone(), ..request.clone() }).await;
     assert_eq!(refused.unwrap_err().code, Code::Conflict);
     assert_eq!(client.send(&ResolveAlias { alias: name.clone() }).await.unwrap(), None);
+    assert_eq!(client.send(&ShowAlias { name: name.clone() }).await.unwrap(), alias);
     assert_eq!(client.send(&ResolveAlias { alias }).await.unwrap(), Some(Resolved { name, labels: request.labels }));
 }

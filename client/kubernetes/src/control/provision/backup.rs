@@ -13,6 +13,7 @@ use cairn_store::segment::{Kind, Version};
 use cairn_store::steering::Labels;
 
 use crate::agent::spec::Restore;
+use crate::control::aliases;
 use crate::control::context::Context;
 use crate::events::Event;
 use crate::names::{self, CAPACITY_LABEL, SOURCE_ANNOTATION};
@@ -70,7 +71,12 @@ async fn choose_name(context: &Context<'_>, claim: &ObjectRef) -> Result<Resolve
     let alias = names::parse(&names::lasting_segment_of(&claim.namespace, &claim.name))?;
     let resolved = resolve(context, &alias).await?;
     let (volumes, _) = context.api.list("", &[], |volume: &Volume| volume.segment().is_some()).await?;
-    check_recorded(context, claim, &volumes, &alias).await?;
+    let former = volumes
+        .iter()
+        .filter(|it| it.is_followed_by_backup() && it.released_claim().is_some_and(|it| is_namesake(it, claim)));
+    if let Some(last) = former.max_by_key(|volume| volume.status.phase_since()) {
+        aliases::check_recorded(context, last).await?;
+    }
     if let Some(resolved) = resolved
         && may_continue(context, claim, &volumes, &resolved.name).await?
     {
@@ -84,29 +90,6 @@ async fn choose_name(context: &Context<'_>, claim: &ObjectRef) -> Result<Resolve
 async fn resolve(context: &Context<'_>, alias: &Name) -> Result<Option<Resolved>, Error> {
     let resolved = context.cairn.with_timeout(BUCKET_TIMEOUT).send(&ResolveAlias { alias: alias.clone() }).await;
     resolved.map_err(|error| explain(alias, error))
-}
-
-/// Fails if the last claim of this name had a volume that was moved to it, and the bucket has never recorded that.
-/// Whether a later claim has had other data is then unknown.
-async fn check_recorded(
-    context: &Context<'_>,
-    claim: &ObjectRef,
-    all: &[Volume],
-    alias: &Name,
-) -> Result<(), Report> {
-    let former = all
-        .iter()
-        .filter(|volume| follows(volume) && volume.released_claim().is_some_and(|it| is_namesake(it, claim)));
-    let Some(volume) = former.max_by_key(|volume| volume.status.phase_since()) else { return Ok(()) };
-    let Some(name) = volume.name().filter(|name| name != alias) else { return Ok(()) };
-    if resolve(context, &name).await?.is_none_or(|resolved| resolved.name != name) {
-        return Ok(());
-    }
-    let volume = &volume.metadata.name;
-    Err(Report::invalid(
-        format!("volume {volume} was moved to a claim of this name, but the bucket has not recorded that"),
-        "bind that volume again to continue its data, or delete it",
-    ))
 }
 
 /// Returns `false` if a volume of this cluster has taken the data to another claim. The bucket may not know that yet.
@@ -158,17 +141,12 @@ fn standing(volume: &Volume, claim: &ObjectRef) -> Standing {
     let is_own = volume.spec.claim_ref.as_ref().is_some_and(|other| other.uid == claim.uid);
     match (volume.bound_claim(), volume.released_claim()) {
         _ if is_own => Standing::Free,
-        (Some(other), _) if follows(volume) && !is_namesake(other, claim) => Standing::Moved,
+        (Some(other), _) if volume.is_followed_by_backup() && !is_namesake(other, claim) => Standing::Moved,
         (Some(_), _) => Standing::Lent,
-        (_, Some(other)) if follows(volume) && !is_namesake(other, claim) => Standing::InDoubt,
-        (None, None) if follows(volume) => Standing::Moving,
+        (_, Some(other)) if volume.is_followed_by_backup() && !is_namesake(other, claim) => Standing::InDoubt,
+        (None, None) if volume.is_followed_by_backup() => Standing::Moving,
         (None, _) => Standing::Free,
     }
-}
-
-/// Returns whether the volume's backup follows it to another claim.
-fn follows(volume: &Volume) -> bool {
-    volume.parameters().is_some_and(|parameters| parameters.restore.is_some())
 }
 
 fn is_namesake(one: &ObjectRef, other: &ObjectRef) -> bool {

@@ -8,7 +8,7 @@ use crate::api::Api;
 use crate::control::copy::Source;
 use crate::names::{self, DRIVER, SOURCE_ANNOTATION};
 use crate::objects::{Claim, Content, DataSource, Resource, Snapshot, Volume};
-use crate::pending_copies::is_source_of;
+use crate::pending_copies::{is_late, is_source_of};
 
 /// A source with its size in bytes, if that is known.
 type Found = (Source, Option<u64>);
@@ -76,10 +76,14 @@ async fn get<T: Resource>(api: &Api, claim: &Claim, DataSource { kind, name, .. 
 }
 
 async fn of_claim(api: &Api, clone: &Claim, wanted: &DataSource) -> Result<Found, Report> {
-    let (volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
-    // A released volume goes before that of a later claim with the same name.
-    let Some(volume) = volumes.into_iter().min_by_key(|it| (it.bound_claim().is_some(), it.status.phase_since()))
-    else {
+    let (mut volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
+    if api.get::<Claim>(&clone.metadata.namespace, &wanted.name).await?.is_some() {
+        // A late clone means that claim. If that continues the released volume, it waits for the clone instead.
+        volumes.retain(|volume| !is_late(volume, clone) || volume.is_followed_by_backup());
+    }
+    // The volume that the claim had at the clone's creation goes before that of a later claim with the same name.
+    let order = |it: &Volume| (is_late(it, clone), it.bound_claim().is_some(), it.status.phase_since());
+    let Some(volume) = volumes.into_iter().min_by_key(order) else {
         get::<Claim>(api, clone, wanted).await?;
         return Err(not_ready(&wanted.name));
     };
