@@ -22,6 +22,7 @@ case_apps_history_and_rollback() {
     await "the pod is replaced" is_replaced app-0 "$uid"
     expect_note app good
     expect "the operator's retention" "$(segment "$name" .retain.daily)" 30
+    quietly matches 'safety pin: rolled back' in_driver 3 cairn history "$name"
 }
 
 list_files() { in_driver 1 cairn load "$1" --out - | tar --list --verbose; }
