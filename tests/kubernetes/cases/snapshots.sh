@@ -140,7 +140,11 @@ case_clone_that_follows_the_pruning_of_its_source() {
     await "$volume is released" prints Released field "pv/$volume" .status.phase
     # Kubernetes records times in whole seconds.
     await "a later second begins" exceeds "$(date +%s)" date +%s
-    clone_claim new old old
+    clone_claim new delayed old
+    await "a later second begins" exceeds "$(date +%s)" date +%s
+    start_app old 1 'every: never'
+    write_note old unrelated
+    class delayed ''
     app new new
     expect_note new only-copy
     await "the source is deleted" is_gone "pv/$volume"

@@ -7,7 +7,7 @@ use indicatif::HumanBytes;
 use crate::api::Api;
 use crate::control::copy::Source;
 use crate::names::{self, DRIVER, SOURCE_ANNOTATION};
-use crate::objects::{Claim, Content, DataSource, Resource, Snapshot, Volume};
+use crate::objects::{Claim, Content, DataSource, Metadata, Resource, Snapshot, Volume};
 use crate::pending_copies::{is_late, is_source_of};
 
 /// A source with its size in bytes, if that is known.
@@ -77,12 +77,16 @@ async fn get<T: Resource>(api: &Api, claim: &Claim, DataSource { kind, name, .. 
 
 async fn of_claim(api: &Api, clone: &Claim, wanted: &DataSource) -> Result<Found, Report> {
     let (mut volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
-    if api.get::<Claim>(&clone.metadata.namespace, &wanted.name).await?.is_some() {
-        // A late clone means that claim. If that continues the released volume, it waits for the clone instead.
-        volumes.retain(|volume| !is_late(volume, clone) || volume.is_followed_by_backup());
-    }
-    // The volume that the claim had at the clone's creation goes before that of a later claim with the same name.
-    let order = |it: &Volume| (is_late(it, clone), it.bound_claim().is_some(), it.status.phase_since());
+    // A late clone means a new claim of that name only if that came first.
+    let came_first = |object: &Metadata| object.created() <= clone.metadata.created();
+    let current = api.get::<Claim>(&clone.metadata.namespace, &wanted.name).await?;
+    let means_successor = current.is_some_and(|claim| came_first(&claim.metadata))
+        || volumes.iter().any(|volume| !is_late(volume, clone) && came_first(&volume.metadata));
+    let is_former = |volume: &Volume| means_successor && is_late(volume, clone);
+    // A claim that continues the former volume waits for the clone, so the clone must not wait for that claim.
+    volumes.retain(|volume| !is_former(volume) || volume.is_followed_by_backup());
+    // Otherwise a released volume goes before that of a later claim with the same name.
+    let order = |it: &Volume| (is_former(it), it.bound_claim().is_some(), it.status.phase_since());
     let Some(volume) = volumes.into_iter().min_by_key(order) else {
         get::<Claim>(api, clone, wanted).await?;
         return Err(not_ready(&wanted.name));
