@@ -7,7 +7,7 @@
 //!
 //! - `setup`: the store, the keys and the node's role; `errors`: the messages for users;
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
-//! - `restarts`, `outage`: the facts about its earlier runs that a node needs for a take;
+//! - `restarts`, `outage`, `untaken`: the facts about its earlier runs and attempts that a node needs for a take;
 //! - `download`: turns a version of a history into a local copy; `aliases`: the second names of histories.
 
 mod aliases;
@@ -18,6 +18,7 @@ mod restarts;
 mod setup;
 mod source;
 mod tasks;
+mod untaken;
 mod uploader;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,8 @@ pub(crate) use errors::no_history;
 use outage::OutageRecord;
 use restarts::RestartFile;
 pub use setup::{HistoryRole, HistorySetup};
+use untaken::Untaken;
+pub(crate) use untaken::UntakenImport;
 pub(crate) use uploader::Uploader;
 
 /// Number of uploaders beyond which idle ones end. Each keeps a copy open.
@@ -63,6 +66,7 @@ pub struct Histories {
     pub(crate) setup: HistorySetup,
     /// Held from the reading of a tip until its head is taken.
     pub(crate) turns: Turns<Name>,
+    pub(crate) untaken: Untaken,
     uploaders: Mutex<BTreeMap<SegmentId, Arc<Uploader>>>,
     /// Whether the store has shown that it checks the conditions of writes.
     is_probed: AtomicBool,
@@ -85,6 +89,7 @@ impl Histories {
             global,
             setup,
             turns: Turns::default(),
+            untaken: Untaken::default(),
             uploaders: Mutex::default(),
             is_probed: false.into(),
             restarts: RestartFile::default(),

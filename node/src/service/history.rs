@@ -47,8 +47,6 @@ impl Service {
                 meter,
                 has_recorded_start: false.into(),
                 has_read_tip: false.into(),
-                was_foreign: false.into(),
-                imported: None.into(),
             };
             let taken = retry(&service.core.env, request.wait, &|| take.attempt().boxed()).await;
             let taken =

@@ -2,8 +2,8 @@
 //!
 //! The head is replaced last. A failed download therefore disturbs no other machine, and each step can be repeated.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking, Which};
@@ -15,7 +15,7 @@ use cairn_store::lease::LEASE_MAX;
 use cairn_store::meta::{Command, Rejection, Request, Scope, State};
 use cairn_store::segment::{Segment, Version};
 
-use crate::history::{Histories, Wanted, download};
+use crate::history::{Histories, UntakenImport, Wanted, download};
 use crate::service::Service;
 use crate::service::errors::answer;
 use crate::service::step::until;
@@ -31,10 +31,6 @@ pub(super) struct Take<'a> {
     pub(super) meter: Arc<Meter>,
     pub(super) has_recorded_start: AtomicBool,
     pub(super) has_read_tip: AtomicBool,
-    /// Whether any attempt has found another cluster's head. A failed one may have replaced it.
-    pub(super) was_foreign: AtomicBool,
-    /// The segment that an earlier attempt has imported. The former writer may have continued the history since.
-    pub(super) imported: Mutex<Option<SegmentId>>,
 }
 
 /// Returns `false` for a segment that was only imported. The take of its head may have failed.
@@ -74,7 +70,7 @@ impl Take<'_> {
         let segment = state.by_name(name).map(Arc::as_ref);
         let is_empty = tip.version == Version::NONE;
         let is_foreign = tip.head().is_some_and(|head| head.terms.cluster != core.cluster.id());
-        let was_foreign = self.was_foreign.fetch_or(is_foreign, Ordering::Relaxed) || is_foreign;
+        let was_foreign = is_foreign || self.untaken(segment).is_some_and(|import| import.was_foreign);
         if options.only_import && (is_empty || segment.is_some_and(has_had_owner)) {
             return Ok(Taking::Done(None));
         }
@@ -95,14 +91,20 @@ impl Take<'_> {
             state.by_name(name).filter(|it| options.roll_back_to.is_some() || tip.is_continued_by(&state, Some(it)));
         let segment = segment.ok_or_else(|| Error::unavailable(format!("{name} has changed during its import")))?;
         if imported.is_some() {
-            *self.imported.lock().unwrap_or_else(PoisonError::into_inner) = Some(segment.id);
+            self.histories.untaken.insert(&state, segment, was_foreign);
         }
         let uploader = self.histories.uploader(segment);
         if options.roll_back_to.is_some() {
             uploader.expect_rollback(tip);
         }
         uploader.take(tip, &state).await?;
+        self.histories.untaken.remove(segment);
         Ok(Taking::Done(Some(Taken { stored: tip.newest(), was_foreign, imported, ..self.taken(segment) })))
+    }
+
+    /// Returns the import of an earlier attempt, if the segment has been unused since.
+    fn untaken(&self, segment: Option<&Segment>) -> Option<UntakenImport> {
+        self.histories.untaken.get(segment.filter(|segment| !has_had_owner(segment))?)
     }
 
     async fn begin_empty(&self, tip: &Tip, registered: Option<&Segment>) -> Result<(), Error> {
@@ -157,8 +159,7 @@ impl Take<'_> {
 
     async fn import(&self, tip: &Tip, state: &State, outdated: Option<&Segment>) -> Result<Version, Error> {
         let TakeHistory { name, options, .. } = self.request;
-        let own = *self.imported.lock().unwrap_or_else(PoisonError::into_inner);
-        if outdated.is_some_and(|segment| own != Some(segment.id) || has_had_owner(segment)) && !options.replace {
+        if outdated.is_some() && !options.replace && self.untaken(outdated).is_none() {
             return Err(Error::new(
                 Code::Conflict,
                 format!("this cluster's {name} does not continue the history of that name"),

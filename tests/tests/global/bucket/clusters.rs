@@ -204,7 +204,7 @@ async fn name_is_removed_without_its_history_only_once_that_has_its_newest_versi
     assert_eq!(cluster.cairn("n3", ["load", "app", "--out", "-"]).expect(0).text(), "two");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn take_gets_the_version_that_the_former_cluster_uploads_after_the_import() {
     let server = S3::start();
     let (url, env) = (server.url(), server.env());
@@ -221,14 +221,17 @@ async fn take_gets_the_version_that_the_former_cluster_uploads_after_the_import(
     save("one");
 
     // The probe of the store comes between the import and the head.
-    server.faults(json!({ "status": 503, "key_contains": "app/probe" }));
+    server.faults(json!({ "status": 403, "key_contains": "app/probe" }));
     let client = Client::new(vec![next.node("n1").endpoint], Duration::from_secs(120));
-    let options = TakeOptions { force: true, ..TakeOptions::default() };
-    let take = tokio::spawn(async move { client.take_history(&"app".parse().unwrap(), options, None, drop).await });
+    let take = async |client: &Client| {
+        let options = TakeOptions { force: true, ..TakeOptions::default() };
+        client.take_history(&"app".parse().unwrap(), options, None, drop).await
+    };
+    take(&client.with_timeout(Duration::from_secs(5))).await.unwrap_err();
     until("the first version is imported", || (next.cairn("n1", ["show", "app"]).code == 0).then_some(()));
     save("two");
     server.heal();
-    assert!(take.await.unwrap().unwrap().unwrap().was_foreign);
+    assert!(take(&client).await.unwrap().unwrap().was_foreign);
     assert_eq!(next.cairn("n1", ["load", "app", "--out", "-"]).expect(0).text(), "two");
 }
 
