@@ -23,6 +23,11 @@ impl Reclaim {
     pub(crate) fn deletes_data(self) -> bool {
         self != Self::Object
     }
+
+    /// Returns whether no later claim continues the data, so that unsaved files are worthless.
+    pub(crate) fn ends_history(self) -> bool {
+        matches!(self, Self::ObjectAndData | Self::Everything)
+    }
 }
 
 /// Decides what to delete. `all` are Cairn's volumes, one of which may have adopted the same segment.

@@ -37,6 +37,8 @@ pub(super) const CLUSTER_SECRET: &str = "cairn-cluster";
 pub(super) const COPY_LABEL: &str = "kubernetes-copy";
 /// Label of a snapshot's segment with the size of its claim, in bytes.
 pub(super) const SIZE_LABEL: &str = "kubernetes-size";
+/// Label of a history's alias with the name of the PersistentVolume that has recorded it.
+pub(super) const VOLUME_LABEL: &str = "kubernetes-volume";
 /// Label of a history's alias with the capacity of its volume, such as `10Gi`.
 pub(super) const CAPACITY_LABEL: &str = "kubernetes-capacity";
 

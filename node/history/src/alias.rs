@@ -57,9 +57,10 @@ impl History {
         Ok((name == self.name).then_some((target, labels)))
     }
 
-    /// Returns the alias that this history has got last, even if that leads to another history now.
-    pub async fn alias(&self) -> Result<Name, Error> {
-        Ok(self.read_link(&self.name, ALIAS).await?.link.name)
+    /// Returns the alias that this history has got last and its labels, even if it leads to another history now.
+    pub async fn alias(&self) -> Result<(Name, Labels), Error> {
+        let Link { name, labels } = self.read_link(&self.name, ALIAS).await?.link;
+        Ok((name, labels))
     }
 
     /// Returns the writes after which `alias` leads to this history, or `None` if it does already.

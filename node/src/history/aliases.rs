@@ -14,8 +14,8 @@ impl Histories {
         self.read_links(alias, self.history(alias).resolve()).await
     }
 
-    /// Returns the alias that a history has got last.
-    pub(crate) async fn alias_of(&self, name: &Name) -> Result<Name, Error> {
+    /// Returns the alias that a history has got last, with its labels.
+    pub(crate) async fn alias_of(&self, name: &Name) -> Result<(Name, Labels), Error> {
         self.read_links(name, self.history(name).alias()).await
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::{
-    HistoryStatus, PurgeHistory, ReadHistory, ReleaseHistory, RemoveIfUploaded, Resolved, SetAlias, TakeHistory,
-    Taking,
+    HistoryStatus, LastAlias, PurgeHistory, ReadHistory, ReleaseHistory, RemoveIfUploaded, Resolved, SetAlias,
+    TakeHistory, Taking,
 };
 use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
 use cairn_client_protocol::backoff::Backoff;
@@ -142,8 +142,9 @@ impl Service {
         Ok(resolved.map(|(name, labels)| Resolved { name, labels }))
     }
 
-    pub(super) async fn show_alias(&self, name: &Name) -> Result<Name, Error> {
-        self.histories(|_| true)?.alias_of(name).boxed().await
+    pub(super) async fn show_alias(&self, name: &Name) -> Result<LastAlias, Error> {
+        let (alias, labels) = self.histories(|_| true)?.alias_of(name).boxed().await?;
+        Ok(LastAlias { alias, labels })
     }
 
     pub(super) async fn remove_if_uploaded(&self, request: RemoveIfUploaded) -> Result<bool, Error> {

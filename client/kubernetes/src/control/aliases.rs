@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cairn_client_protocol::api::history::{SetAlias, ShowAlias};
+use cairn_client_protocol::api::history::{LastAlias, SetAlias, ShowAlias};
 use cairn_client_terminal::report::Report;
+use cairn_store::name::Name;
+use cairn_store::steering::Labels;
 
 use super::attempts::Attempts;
 use super::context::Context;
 use crate::events::Event;
 use crate::message::describe;
-use crate::names::{self, CAPACITY_LABEL};
-use crate::objects::Volume;
+use crate::names::{self, CAPACITY_LABEL, VOLUME_LABEL};
+use crate::objects::{ObjectRef, Volume};
 use crate::sharing;
 
 /// Time after which an alias is compared with the bucket again.
@@ -54,7 +56,11 @@ fn request_for(volume: &Volume) -> Option<SetAlias> {
     volume.parameters()?.restore?;
     let claim = volume.bound_claim()?;
     let alias = names::lasting_segment_of(&claim.namespace, &claim.name).parse().ok()?;
-    let labels = [(CAPACITY_LABEL.into(), volume.spec.capacity.storage.clone())].into();
+    let labels = [
+        (CAPACITY_LABEL.into(), volume.spec.capacity.storage.clone()),
+        (VOLUME_LABEL.into(), volume.metadata.name.clone()),
+    ]
+    .into();
     Some(SetAlias { name: volume.name()?, alias, labels })
 }
 
@@ -62,20 +68,46 @@ fn request_for(volume: &Volume) -> Option<SetAlias> {
 ///
 /// Only the PersistentVolume then knows whose data that is. Whether a later claim has had other data is unknown, so the
 /// move cannot be recorded now.
-pub(super) async fn check_recorded(context: &Context<'_>, volume: &Volume) -> Result<(), Report> {
-    let claim = volume.released_claim().filter(|_| volume.is_followed_by_backup());
-    let Some((claim, name)) = claim.zip(volume.name()) else { return Ok(()) };
-    let alias = names::lasting_segment_of(&claim.namespace, &claim.name);
-    if name.as_str() == alias
-        || context.cairn.with_timeout(CHECK_TIMEOUT).send(&ShowAlias { name }).await?.as_str() == alias
-    {
+pub(super) async fn check_recorded(context: &Context<'_>, volume: &Volume, all: &[Volume]) -> Result<(), Report> {
+    let Some((_, ObjectRef { namespace, name, .. })) = missed_move(context, volume, all).await? else {
         return Ok(());
-    }
-    let (volume, namespace, claim) = (&volume.metadata.name, &claim.namespace, &claim.name);
+    };
+    let volume = &volume.metadata.name;
     Err(Report::invalid(
-        format!("volume {volume} was moved to the claim {namespace}/{claim}, but the bucket has not recorded that"),
+        format!("volume {volume} was moved to the claim {namespace}/{name}, but the bucket has not recorded that"),
         "bind that volume again to continue its data, or delete it",
     ))
+}
+
+/// Keeps a former claim's name from leading to a deleted volume's data, if the bucket has missed its move.
+pub(super) async fn end_outdated(context: &Context<'_>, volume: &Volume, all: &[Volume]) -> Result<(), Report> {
+    let Some((name, claim)) = missed_move(context, volume, all).await? else { return Ok(()) };
+    // No later claim has this one's id.
+    let alias = names::parse(&claim.segment())?;
+    Ok(context.cairn.send(&SetAlias { name, alias, labels: Labels::new() }).await?)
+}
+
+/// Returns the name and the last claim of a released volume whose history has the alias of an earlier claim.
+async fn missed_move<'a>(
+    context: &Context<'_>,
+    volume: &'a Volume,
+    all: &[Volume],
+) -> Result<Option<(Name, &'a ObjectRef)>, Report> {
+    let claim = volume.released_claim().filter(|_| volume.is_followed_by_backup());
+    let Some((name, claim)) = volume.name().zip(claim) else { return Ok(None) };
+    let wanted = names::lasting_segment_of(&claim.namespace, &claim.name);
+    let is_successor = |other: &Volume| {
+        let is_later = other.released_claim().is_none() || other.status.phase_since() > volume.status.phase_since();
+        other.segment() == volume.segment() && other.is_followed_by_backup() && is_later
+    };
+    if name.as_str() == wanted || all.iter().any(is_successor) {
+        return Ok(None);
+    }
+    let LastAlias { alias, labels } =
+        context.cairn.with_timeout(CHECK_TIMEOUT).send(&ShowAlias { name: name.clone() }).await?;
+    // Any other alias is that of a successor which has been deleted.
+    let is_earlier = alias == name || labels.get(VOLUME_LABEL) == Some(&volume.metadata.name);
+    Ok((is_earlier && alias.as_str() != wanted).then_some((name, claim)))
 }
 
 /// Returns `false` if the volume has changed. A stale cache must not bring its former claim back.

@@ -69,8 +69,12 @@ async fn delete(context: &Context<'_>, volume: &Volume, reclaim: Reclaim) -> Res
     }
     if same.len() == 1 {
         check_left(context, volume).await?;
-        if reclaim == Reclaim::Object && !metadata.is_terminating() {
-            aliases::check_recorded(context, volume).await?;
+    }
+    if !reclaim.ends_history() {
+        if metadata.is_terminating() {
+            aliases::end_outdated(context, volume, &same).await?;
+        } else {
+            aliases::check_recorded(context, volume, &same).await?;
         }
     }
     if reclaim.deletes_data()
@@ -165,7 +169,7 @@ async fn delete_unless_pinned(
     Ok(false)
 }
 
-/// Returns whether the segment was deleted. A bucket that is gone must not block the teardown of a cluster.
+/// Returns whether the segment was deleted. A failing bucket must not block the teardown of a cluster.
 async fn remove_if_uploaded(context: &Context<'_>, name: &Name) -> bool {
     let cairn = context.cairn;
     let request = RemoveIfUploaded { request: cairn.new_request(), name: name.clone(), wait: cairn.wait_in_all() };

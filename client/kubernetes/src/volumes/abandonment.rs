@@ -33,5 +33,5 @@ pub(super) async fn take_permission(kube: &Kubernetes, name: &Name, has_failed: 
 
 fn to_be_deleted(volumes: &[Volume]) -> Option<&Volume> {
     let plan = |volume| disposal::plan(volume, volumes.iter(), SystemTime::now());
-    volumes.iter().find(|volume| plan(volume).is_some_and(Reclaim::deletes_data))
+    volumes.iter().find(|volume| plan(volume).is_some_and(Reclaim::ends_history))
 }

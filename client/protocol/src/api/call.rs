@@ -73,7 +73,7 @@ macro_rules! with_calls {
             history::PurgeHistory => "purge_history" -> Progress<()>, changes;
             history::SetAlias => "set_alias" -> (), changes;
             history::ResolveAlias => "resolve_alias" -> Option<api::history::Resolved>, reads;
-            history::ShowAlias => "show_alias" -> cairn_store::name::Name, reads;
+            history::ShowAlias => "show_alias" -> api::history::LastAlias, reads;
             history::RemoveIfUploaded => "remove_if_uploaded" -> bool, changes;
             history::FinishUploads => "finish_uploads" -> api::history::Missing, reads;
 

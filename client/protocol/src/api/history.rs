@@ -202,6 +202,15 @@ pub struct ShowAlias {
     pub name: Name,
 }
 
+/// The alias that a history has got last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastAlias {
+    /// The alias.
+    pub alias: Name,
+    /// Its labels.
+    pub labels: Labels,
+}
+
 /// Removes a name from the cluster, and leaves its history to be continued. Since release 0.5.0.
 ///
 /// The reply is `false`, and the name stays, if the history lacks its newest version.

@@ -251,6 +251,6 @@ async fn only_the_cluster_that_holds_a_history_changes_its_alias() {
     let refused = client.send(&SetAlias { alias: name.clone(), ..request.clone() }).await;
     assert_eq!(refused.unwrap_err().code, Code::Conflict);
     assert_eq!(client.send(&ResolveAlias { alias: name.clone() }).await.unwrap(), None);
-    assert_eq!(client.send(&ShowAlias { name: name.clone() }).await.unwrap(), alias);
+    assert_eq!(client.send(&ShowAlias { name: name.clone() }).await.unwrap().alias, alias);
     assert_eq!(client.send(&ResolveAlias { alias }).await.unwrap(), Some(Resolved { name, labels: request.labels }));
 }

@@ -75,7 +75,7 @@ async fn choose_name(context: &Context<'_>, claim: &ObjectRef) -> Result<Resolve
         .iter()
         .filter(|it| it.is_followed_by_backup() && it.released_claim().is_some_and(|it| is_namesake(it, claim)));
     if let Some(last) = former.max_by_key(|volume| volume.status.phase_since()) {
-        aliases::check_recorded(context, last).await?;
+        aliases::check_recorded(context, last, &volumes).await?;
     }
     if let Some(resolved) = resolved
         && may_continue(context, claim, &volumes, &resolved.name).await?
