@@ -16,7 +16,7 @@ pub(super) enum From {
     Newest,
     /// The second newest version.
     Older,
-    /// The newest pinned version that is older still. Agents pin versions that are known to be good.
+    /// A pinned version that is older still. Agents pin versions that are known to be good.
     Pinned,
 }
 
