@@ -22,7 +22,7 @@
 //! |---|---|
 //! | `attach`, `mountinfo` | mount, find, abort and unmount |
 //! | `service`, `messages` | do that in the host's namespace, for an agent in a sandbox |
-//! | `requests`, `replies` | translate between FUSE and `passthrough` |
+//! | `requests`, `arguments`, `replies` | translate between FUSE and `passthrough` |
 //! | `gate` | admits requests until the mount is closed |
 //! | `passthrough` | records and performs the changes |
 //! | `inodes`, `nodes`, `descriptors` | find the file below for a request |
@@ -38,6 +38,7 @@
 
 #[cfg(target_env = "gnu")]
 mod allocator;
+mod arguments;
 mod attach;
 mod caller;
 mod deletions;
@@ -268,7 +269,7 @@ pub(crate) fn flush(file: &Path) -> io::Result<()> {
     if !entry.metadata()?.is_file() {
         return Ok(());
     }
-    let open = |access| reopen(&entry, access | requests::FLUSH_ON_CLOSE);
+    let open = |access| reopen(&entry, access | arguments::FLUSH_ON_CLOSE);
     let opened = open(OFlags::RDONLY).or_else(|_| open(OFlags::WRONLY))?;
     Ok(nix::unistd::close(opened)?)
 }

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use cairn_store::disk::take_write_error;
 use fuser::{
     CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, Mode, OpenAccMode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags,
-    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
-    SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
+    IoctlFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek,
+    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext,
+    SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
-use rustix::fs::{self, AtFlags, OFlags, SeekFrom};
+use rustix::fs::{self, AtFlags, SeekFrom};
 
+use super::arguments::{access, caching, creation, entry, file_type};
 use super::caller::Caller;
 use super::descriptors::Access;
 use super::disk_syncs::DiskSyncs;
@@ -25,12 +26,9 @@ use super::fsyncs::Fsyncs;
 use super::gate::Gate;
 use super::inodes::Inodes;
 use super::listings::Listings;
-use super::nodes::Name;
 use super::passthrough::{Attributes, Creation, Passthrough};
 use super::{reads, replies};
 
-/// Open flag with which closing a file writes its mapped pages back. Other files close without that delay.
-pub(super) const FLUSH_ON_CLOSE: OFlags = OFlags::NONBLOCK;
 /// Size of the largest write request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
 /// Features that are used if the kernel has them. `HANDLE_KILLPRIV_V2` saves a `getxattr` before each write.
@@ -126,40 +124,6 @@ impl Requests {
             replies::empty(reply, file.and_then(|file| Ok(sync(&file).inspect_err(on_write_error)?)));
         });
     }
-}
-
-fn entry(dir: INodeNo, name: &OsStr) -> Name<'_> {
-    Name { parent: dir.0, name }
-}
-
-fn creation(request: &Request, mode: Mode, umask: Mode) -> Creation {
-    Creation { caller: Caller::of(request), mode: mode.bits().into(), umask: umask.bits().into() }
-}
-
-fn file_type(kind: FileType) -> fs::FileType {
-    match kind {
-        FileType::RegularFile => fs::FileType::RegularFile,
-        FileType::Directory => fs::FileType::Directory,
-        FileType::Symlink => fs::FileType::Symlink,
-        FileType::NamedPipe => fs::FileType::Fifo,
-        FileType::Socket => fs::FileType::Socket,
-        FileType::CharDevice => fs::FileType::CharacterDevice,
-        FileType::BlockDevice => fs::FileType::BlockDevice,
-    }
-}
-
-fn access(flags: OpenFlags) -> Access {
-    match flags.acc_mode() {
-        OpenAccMode::O_RDONLY => Access::Read,
-        OpenAccMode::O_WRONLY => Access::Write,
-        OpenAccMode::O_RDWR => Access::ReadWrite,
-    }
-}
-
-fn caching(flags: OpenFlags) -> FopenFlags {
-    let mut caching = FopenFlags::FOPEN_KEEP_CACHE;
-    caching.set(FopenFlags::FOPEN_NOFLUSH, flags.0.cast_unsigned() & FLUSH_ON_CLOSE.bits() == 0);
-    caching
 }
 
 /// Returns a descriptor that can sync and seek.
