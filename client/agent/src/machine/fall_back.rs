@@ -4,7 +4,6 @@
 //! have half a checkpoint is therefore skipped at once. Any other must first have failed for [`FAILING_MIN`], and on a
 //! standby if there is one.
 
-use std::iter::successors;
 use std::time::Duration;
 
 use cairn_client_protocol::api::agent::Situation;
@@ -72,29 +71,16 @@ impl History {
         let below = first_failed.map_or(reach.below, |first| first.next().min(reach.below));
         let older = self.newest(|kept| kept.version < below && (kept.pinned || !reach.only_pinned));
         let older = older.ok_or("no older version is left")?;
-        let is_in_reach = |kept: &Kept| self.work_lost(head, kept) < reach.span;
-        if !is_in_reach(older) {
-            return Err("no older version is within --fall-back");
-        }
-        Ok(if reach.only_pinned { self.pin_in_turn(older, is_in_reach) } else { older.version })
-    }
-
-    fn work_lost(&self, head: &Kept, older: &Kept) -> Duration {
         let worked = self.situation.worked_until.map_or(u64::MAX, |until| until.0.saturating_sub(older.created.0));
-        Duration::from_millis(head.created.0.abs_diff(older.created.0).min(worked))
+        let lost = Duration::from_millis(head.created.0.abs_diff(older.created.0).min(worked));
+        if lost < reach.span { Ok(older.version) } else { Err("no older version is within --fall-back") }
     }
 
-    /// Returns one of the pinned versions from `first` down to the proven one. Each has its turn for [`FAILING_MIN`],
-    /// because a recent one may have the fault too.
-    fn pin_in_turn(&self, first: &Kept, is_in_reach: impl Fn(&Kept) -> bool) -> Version {
-        let floor = self.situation.proven.unwrap_or(first.version);
-        let next = |last: &&Kept| {
-            self.newest(|kept| (floor..last.version).contains(&kept.version) && kept.pinned && is_in_reach(kept))
-        };
-        let pins: Vec<_> = successors(Some(first), next).collect();
-        let turn = self.situation.failing_for.saturating_sub(FAILING_MIN).as_secs() / FAILING_MIN.as_secs();
-        let index = usize::try_from(turn).unwrap_or_default() % pins.len();
-        pins.get(index).unwrap_or(&first).version
+    /// Returns whether another pin is worth trying if `tried` fails too. A recent pin may have the fault, but no pin is
+    /// better than the proven version.
+    pub(super) fn has_pin_below(&self, tried: Version, span: Duration) -> bool {
+        let next = self.choose(Reach { below: tried, only_pinned: true, span });
+        next.is_ok_and(|next| self.situation.proven.is_some_and(|proven| proven <= next))
     }
 
     /// Returns the newest version that cannot have half a checkpoint, if it is no cut. One from before the run of a cut
@@ -169,19 +155,16 @@ mod tests {
     }
 
     #[test]
-    fn pinned_versions_down_to_the_proven_one_take_turns() {
+    fn further_pins_are_tried_down_to_the_proven_version_and_within_the_span() {
         let kept = |n| Kept { version: Version(n), created: WallTime(n * 60_000), origin: PLAIN, pinned: n != 6 };
-        let turns = |proven: Option<u64>, span_minutes| {
-            [60, 120, 180, 240].map(|seconds| {
-                let situation = Situation { proven: proven.map(Version), ..failing(seconds) };
-                let history = History { versions: (3..=9).map(kept).collect(), situation, is_obstructed: false };
-                let reach = Reach { below: Version(8), only_pinned: true, span: Duration::from_mins(span_minutes) };
-                history.choose(reach).unwrap().0
-            })
+        let has_next = |proven: Option<u64>, span_minutes| {
+            let situation = Situation { proven: proven.map(Version), ..failing(60) };
+            let history = History { versions: (3..=9).map(kept).collect(), situation, is_obstructed: false };
+            [7, 5, 4].map(|tried| history.has_pin_below(Version(tried), Duration::from_mins(span_minutes)))
         };
-        assert_eq!(turns(Some(4), 10), [7, 5, 4, 7]);
-        assert_eq!(turns(Some(4), 5), [7, 5, 7, 5]);
-        assert_eq!(turns(None, 10), [7; 4]);
+        assert_eq!(has_next(Some(4), 10), [true, true, false]);
+        assert_eq!(has_next(Some(4), 5), [true, false, false]);
+        assert_eq!(has_next(None, 10), [false; 3]);
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! Decides when a failed command is restarted, and from which state.
 
+use std::mem::take;
 use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
 
+/// Delay before the first restart, and before each further pin. If the fault is not in the state and ends during the
+/// latter, the command continues from an older version than necessary.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// Delays before consecutive restarts.
-const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(10));
+const BACKOFF: Backoff = Backoff::doubling(PAUSE_MIN, Duration::from_secs(10));
 
 /// The state from which a command is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +20,7 @@ pub(super) enum From {
     Newest,
     /// The second newest version.
     Older,
-    /// A pinned version that is older still. Agents pin versions that are known to be good.
+    /// The newest pinned version that is older still. Agents pin versions that are known to be good.
     Pinned,
 }
 
@@ -32,12 +36,18 @@ pub(super) struct Restarts {
     limit: u32,
     count: u32,
     backoff: Backoff,
+    has_further_pin: bool,
 }
 
 impl Restarts {
     /// Allows at most `limit` consecutive restarts.
     pub(super) fn new(limit: u32) -> Self {
-        Self { limit, count: 0, backoff: BACKOFF }
+        Self { limit, count: 0, backoff: BACKOFF, has_further_pin: false }
+    }
+
+    /// Allows one restart beyond the limit, from the next older pin. Each pin allows at most one.
+    pub(super) fn allow_further_pin(&mut self) {
+        self.has_further_pin = true;
     }
 
     /// Returns the next restart, or `None` if the limit is reached. A run that `was_steady` resets the count.
@@ -49,7 +59,7 @@ impl Restarts {
             *self = Self::new(self.limit);
         }
         if self.count >= self.limit {
-            return None;
+            return take(&mut self.has_further_pin).then_some(Restart { pause: PAUSE_MIN, from: From::Pinned });
         }
         let pause = self.backoff.next_delay();
         self.count += 1;

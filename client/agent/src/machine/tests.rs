@@ -253,6 +253,7 @@ impl Words<'_> {
         };
         let situation = Situation {
             failing_for: self.get("failing").map(time).unwrap_or_default(),
+            proven: self.version("proven"),
             has_standby: self.has("standby"),
             is_last_resort: self.has("last-resort"),
             has_failed_elsewhere: self.has("elsewhere"),

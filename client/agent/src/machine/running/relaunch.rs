@@ -68,8 +68,13 @@ impl Running {
     fn fall_back(&mut self, context: &mut Context<'_>, from: From, history: &History) {
         let head = self.own.saves.version;
         let below = self.older.or(head).unwrap_or_default();
-        match history.choose(Reach { below, only_pinned: from == From::Pinned, span: context.settings.fall_back }) {
+        let only_pinned = from == From::Pinned;
+        let span = context.settings.fall_back;
+        match history.choose(Reach { below, only_pinned, span }) {
             Ok(version) => {
+                if only_pinned && history.has_pin_below(version, span) {
+                    self.restarts.allow_further_pin();
+                }
                 self.own.saves.good.skip(head);
                 context.memory.set_outdated(self.own.epoch);
                 self.mark_saved(context);
