@@ -76,18 +76,9 @@ async fn get<T: Resource>(api: &Api, claim: &Claim, DataSource { kind, name, .. 
 }
 
 async fn of_claim(api: &Api, clone: &Claim, wanted: &DataSource) -> Result<Found, Report> {
-    let (mut volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
-    // A late clone means a new claim of that name only if that came first.
-    let came_first = |object: &Metadata| object.created() <= clone.metadata.created();
+    let (volumes, _) = api.list("", &[], |volume: &Volume| is_source_of(volume, clone)).await?;
     let current = api.get::<Claim>(&clone.metadata.namespace, &wanted.name).await?;
-    let means_successor = current.is_some_and(|claim| came_first(&claim.metadata))
-        || volumes.iter().any(|volume| !is_late(volume, clone) && came_first(&volume.metadata));
-    let is_former = |volume: &Volume| means_successor && is_late(volume, clone);
-    // A claim that continues the former volume waits for the clone, so the clone must not wait for that claim.
-    volumes.retain(|volume| !is_former(volume) || volume.is_followed_by_backup());
-    // Otherwise a released volume goes before that of a later claim with the same name.
-    let order = |it: &Volume| (is_former(it), it.bound_claim().is_some(), it.status.phase_since());
-    let Some(volume) = volumes.into_iter().min_by_key(order) else {
+    let Some(volume) = choose_volume(volumes, clone, current.as_ref()) else {
         get::<Claim>(api, clone, wanted).await?;
         return Err(not_ready(&wanted.name));
     };
@@ -96,6 +87,19 @@ async fn of_claim(api: &Api, clone: &Claim, wanted: &DataSource) -> Result<Found
     }
     let size = volume.spec.capacity.bytes();
     Ok((Source::Volume(volume.into()), size))
+}
+
+/// Chooses among the present and former volumes of the claim that a clone names. `current` has that name now.
+fn choose_volume(mut volumes: Vec<Volume>, clone: &Claim, current: Option<&Claim>) -> Option<Volume> {
+    // A late clone means a new claim of that name only if that came first.
+    let came_first = |object: &Metadata| object.created() <= clone.metadata.created();
+    let means_successor = current.is_some_and(|claim| came_first(&claim.metadata))
+        || volumes.iter().any(|volume| !is_late(volume, clone) && came_first(&volume.metadata));
+    let is_former = |volume: &Volume| means_successor && is_late(volume, clone);
+    // A claim that continues the former volume waits for the clone, so the clone must not wait for that claim.
+    volumes.retain(|volume| !is_former(volume) || volume.is_followed_by_backup());
+    // Otherwise a released volume goes before that of a later claim with the same name.
+    volumes.into_iter().min_by_key(|it| (is_former(it), it.bound_claim().is_some(), it.status.phase_since()))
 }
 
 async fn of_snapshot(api: &Api, snapshot: &Snapshot) -> Result<Found, Report> {
@@ -116,4 +120,50 @@ fn not_ready(name: &str) -> Report {
 
 fn of_other_driver(name: &str) -> Report {
     Report::invalid(format!("the source {name} belongs to another driver"), "copy its files with a pod instead")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn time(second: u8) -> String {
+        format!("2027-01-01T00:00:0{second}Z")
+    }
+
+    fn claim(created: u8) -> Claim {
+        serde_json::from_value(json!({ "metadata": { "creationTimestamp": time(created) }, "spec": {} })).unwrap()
+    }
+
+    fn volume(name: &str, created: u8, phase: &str, since: u8, parameters: &Value) -> Volume {
+        let object = json!({
+            "metadata": { "name": name, "creationTimestamp": time(created) },
+            "spec": { "csi": { "driver": DRIVER, "volumeAttributes": parameters }, "claimRef": { "uid": "1" } },
+            "status": { "phase": phase, "lastPhaseTransitionTime": time(since) },
+        });
+        serde_json::from_value(object).unwrap()
+    }
+
+    /// The former claim is deleted at second 2. A new one with its name is created at second 4, if at all.
+    #[test]
+    fn clone_gets_the_volume_of_the_claim_that_was_created_last_before_it() {
+        for (cloned, facts, expected) in [
+            (1, "", Some("former")),
+            (3, "", Some("former")),
+            (1, "claim bound", Some("former")),
+            (3, "claim bound", Some("former")),
+            (5, "claim bound", Some("new")),
+            (5, "claim bound restore", Some("new")),
+            (5, "claim", None),
+            (5, "claim restore", Some("former")),
+        ] {
+            let parameters = if facts.contains("restore") { json!({ "restore": "auto" }) } else { json!({}) };
+            let mut volumes = vec![volume("former", 0, "Released", 2, &parameters)];
+            volumes.extend(facts.contains("bound").then(|| volume("new", 4, "Bound", 4, &parameters)));
+            let current = facts.contains("claim").then(|| claim(4));
+            let chosen = choose_volume(volumes, &claim(cloned), current.as_ref());
+            assert_eq!(chosen.map(|volume| volume.metadata.name).as_deref(), expected, "{cloned} {facts}");
+        }
+    }
 }
