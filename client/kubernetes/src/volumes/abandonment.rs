@@ -35,3 +35,34 @@ fn to_be_deleted(volumes: &[Volume]) -> Option<&Volume> {
     let plan = |volume| disposal::plan(volume, volumes.iter(), SystemTime::now());
     volumes.iter().find(|volume| plan(volume).is_some_and(Reclaim::ends_history))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::{DRIVER, FINALIZER, PROVISIONED_BY};
+
+    #[test]
+    fn last_save_of_a_deleted_volume_is_given_up_only_if_no_claim_can_continue_it() {
+        for (parameters, expected) in [
+            (json!({}), true),
+            (json!({ "keepDeleted": "1h" }), true),
+            (json!({ "restore": "auto" }), false),
+            (json!({ "restore": "auto", "keepDeleted": "1h" }), false),
+        ] {
+            let volume = json!({
+                "metadata": {
+                    "annotations": { PROVISIONED_BY: DRIVER },
+                    "finalizers": [FINALIZER],
+                    "deletionTimestamp": "2027-01-01T00:00:00Z",
+                },
+                "spec": {
+                    "csi": { "driver": DRIVER, "volumeHandle": "db", "volumeAttributes": parameters },
+                    "claimRef": { "uid": "1" },
+                    "persistentVolumeReclaimPolicy": "Delete",
+                },
+                "status": { "phase": "Released" },
+            });
+            assert_eq!(to_be_deleted(&[serde_json::from_value(volume).unwrap()]).is_some(), expected, "{parameters}");
+        }
+    }
+}
