@@ -161,6 +161,45 @@ case_move_that_the_bucket_has_missed() {
     expect_no_note db
 }
 
+case_move_back_that_the_bucket_has_missed() {
+    local volume HOSTS=(1)
+    use_bucket
+    use_namespace shop
+    start_app db 1 'restore: auto, every: 1s'
+    write_note db moved
+    await_upload db
+    stop_app db
+    # The manual's recipe, while GitOps creates the former claim again.
+    volume=$(volume_of db)
+    quietly kubectl patch pv "$volume" --patch 'spec: {persistentVolumeReclaimPolicy: Retain}'
+    quietly kubectl patch pv "$volume" --patch 'spec: {claimRef: {namespace: store, uid: null, resourceVersion: null}}'
+    quietly k delete pvc db
+    claim db db
+    await_claim_event db ProvisioningFailed 'is about to be bound again'
+    quietly k delete pvc db
+    use_namespace store
+    claim db db
+    app db db
+    expect_note db moved
+    await "the bucket has recorded the move" has_object aliases/kubernetes=store=db/target
+    stop_app db
+
+    release_volume db
+    stop_bucket
+    namespace=shop
+    bind_volume db db
+    await_claim_event db NotBackedUp 'may not know'
+    quietly k delete pvc db
+    start_bucket
+    namespace=default await_event "PersistentVolume/$volume" VolumeFailedDelete 'has not recorded'
+    quietly kubectl delete pv "$volume"
+    namespace=store
+    claim db db
+    app db db
+    expect_no_note db
+    await_claim_event db VolumeMoved 'moved to another claim'
+}
+
 case_teardown_leaves_the_backup() {
     local volume parameters='restore: auto, every: 1s, keepDeleted: 1h' HOSTS=(1)
     use_bucket
@@ -313,6 +352,7 @@ case_postgres_through_a_year() {
     helm_upgrade --set "image=$(other_image)"
     quietly eventually cairn cluster upgrade --now
     need_snapshots
+    ledger first > "$bucket/before"
     take_snapshot before data-first-0
     check_rows first
     pause_database first
@@ -321,8 +361,9 @@ case_postgres_through_a_year() {
     quietly k delete pvc data-first-0 --wait=false
     resume_database second
     pause_database second
-    restore_claim restored year before
-    await_bound restored
+    restore_claim data-restored-0 year before
+    ledgers=$bucket/before resume_database restored
+    ledgers=$bucket/before pause_database restored
 
     release_volume data-second-0
     use_namespace store

@@ -3,19 +3,22 @@
 //! A volume's name cannot change, but tools for restores and migrations bind it to another claim. The bucket therefore
 //! records the name of each volume's current claim as the alias of its history, together with its size.
 
+mod last_move;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cairn_client_protocol::api::history::{LastAlias, SetAlias, ShowAlias};
+use cairn_client_protocol::api::history::{SetAlias, ShowAlias};
 use cairn_client_terminal::report::Report;
-use cairn_store::name::Name;
 use cairn_store::steering::Labels;
+use serde_json::json;
 
+use self::last_move::LastMove;
 use super::attempts::Attempts;
-use super::context::Context;
+use super::context::{BUCKET_TIMEOUT, Context};
 use crate::events::Event;
 use crate::message::describe;
-use crate::names::{self, CAPACITY_LABEL, VOLUME_LABEL};
+use crate::names::{self, CAPACITY_LABEL, MOVED_ANNOTATION, VOLUME_LABEL};
 use crate::objects::{ObjectRef, Volume};
 use crate::sharing;
 
@@ -23,8 +26,6 @@ use crate::sharing;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Time for which a failure is not reported, because another host may be writing the same alias.
 const QUIET_WAIT: Duration = Duration::from_secs(15);
-/// Time for which a check retries an unreachable bucket.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(context: &Context<'_>) -> ! {
     let mut attempts = Attempts::default();
@@ -69,9 +70,8 @@ fn request_for(volume: &Volume) -> Option<SetAlias> {
 /// Only the PersistentVolume then knows whose data that is. Whether a later claim has had other data is unknown, so the
 /// move cannot be recorded now.
 pub(super) async fn check_recorded(context: &Context<'_>, volume: &Volume, all: &[Volume]) -> Result<(), Report> {
-    let Some((_, ObjectRef { namespace, name, .. })) = missed_move(context, volume, all).await? else {
-        return Ok(());
-    };
+    let Some(missed) = missed_move(context, volume, all).await? else { return Ok(()) };
+    let ObjectRef { namespace, name, .. } = missed.claim;
     let volume = &volume.metadata.name;
     Err(Report::invalid(
         format!("volume {volume} was moved to the claim {namespace}/{name}, but the bucket has not recorded that"),
@@ -81,38 +81,30 @@ pub(super) async fn check_recorded(context: &Context<'_>, volume: &Volume, all: 
 
 /// Keeps a former claim's name from leading to a deleted volume's data, if the bucket has missed its move.
 pub(super) async fn end_outdated(context: &Context<'_>, volume: &Volume, all: &[Volume]) -> Result<(), Report> {
-    let Some((name, claim)) = missed_move(context, volume, all).await? else { return Ok(()) };
+    let Some(LastMove { name, claim, .. }) = missed_move(context, volume, all).await? else { return Ok(()) };
     // No later claim has this one's id.
     let alias = names::parse(&claim.segment())?;
     Ok(context.cairn.send(&SetAlias { name, alias, labels: Labels::new() }).await?)
 }
 
-/// Returns the name and the last claim of a released volume whose history has the alias of an earlier claim.
 async fn missed_move<'a>(
     context: &Context<'_>,
     volume: &'a Volume,
     all: &[Volume],
-) -> Result<Option<(Name, &'a ObjectRef)>, Report> {
-    let claim = volume.released_claim().filter(|_| volume.is_followed_by_backup());
-    let Some((name, claim)) = volume.name().zip(claim) else { return Ok(None) };
-    let wanted = names::lasting_segment_of(&claim.namespace, &claim.name);
-    let is_successor = |other: &Volume| {
-        let is_later = other.released_claim().is_none() || other.status.phase_since() > volume.status.phase_since();
-        other.segment() == volume.segment() && other.is_followed_by_backup() && is_later
-    };
-    if name.as_str() == wanted || all.iter().any(is_successor) {
-        return Ok(None);
-    }
-    let LastAlias { alias, labels } =
-        context.cairn.with_timeout(CHECK_TIMEOUT).send(&ShowAlias { name: name.clone() }).await?;
-    // Any other alias is that of a successor which has been deleted.
-    let is_earlier = alias == name || labels.get(VOLUME_LABEL) == Some(&volume.metadata.name);
-    Ok((is_earlier && alias.as_str() != wanted).then_some((name, claim)))
+) -> Result<Option<LastMove<'a>>, Report> {
+    let Some(last) = LastMove::of(volume, all) else { return Ok(None) };
+    let recorded = context.cairn.with_timeout(BUCKET_TIMEOUT).send(&ShowAlias { name: last.name.clone() }).await?;
+    Ok(last.is_missing_from(&recorded).then_some(last))
 }
 
 /// Returns `false` if the volume has changed. A stale cache must not bring its former claim back.
 async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> Result<bool, Report> {
-    let is_current = context.api.is_current(volume).await?;
+    // The annotation comes first, so that only the volumes which have it need the bucket for their deletion.
+    let is_current = if request.name == request.alias || volume.has_moved() {
+        context.api.is_current(volume).await?
+    } else {
+        context.api.annotate(volume, json!({ MOVED_ANNOTATION: "true" })).await?
+    };
     if is_current {
         context.cairn.send(request).await?;
     }
@@ -122,7 +114,7 @@ async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> R
 /// Warns if the claim's name may lead to other data. `backups` reports a bucket that fails for all volumes.
 fn report_failure(context: &Context<'_>, volume: &Volume, SetAlias { name, alias, .. }: &SetAlias, report: &Report) {
     let why = describe(report);
-    match volume.bound_claim().filter(|_| name != alias) {
+    match volume.bound_claim().filter(|_| name != alias || volume.has_moved()) {
         Some(claim) => {
             let message = format!("the bucket may not know that {name} belongs to this claim: {why}");
             context.kube.on_claim(claim, Event::warning("NotBackedUp", message));

@@ -17,6 +17,8 @@ use crate::objects::{Claim, Class, Content, Host, Volume};
 
 /// Pause between two passes of a loop. A pass that finds no work sends nothing to the API server.
 pub(super) const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which one attempt retries an unreachable bucket.
+pub(super) const BUCKET_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Cairn's members by name.
 pub(super) type Members = BTreeMap<String, NodeInfo>;

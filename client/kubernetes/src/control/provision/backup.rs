@@ -14,15 +14,13 @@ use cairn_store::steering::Labels;
 
 use crate::agent::spec::Restore;
 use crate::control::aliases;
-use crate::control::context::Context;
+use crate::control::context::{BUCKET_TIMEOUT, Context};
 use crate::events::Event;
 use crate::names::{self, CAPACITY_LABEL, SOURCE_ANNOTATION};
 use crate::objects::{Claim, ObjectRef, Volume};
 use crate::quantity::Storage;
 use crate::{pending_copies, room};
 
-/// Time for which one attempt retries an unreachable bucket.
-const BUCKET_TIMEOUT: Duration = Duration::from_secs(15);
 /// Age of a backup's newest version up to which its cluster may still be running.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(120);
 /// Age up to which a claim is known to have no history. An older one may be unbound only because etcd was restored.

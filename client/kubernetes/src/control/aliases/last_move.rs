@@ -1,0 +1,106 @@
+//! Decides without IO whether the bucket has missed the last move of a released volume.
+
+use cairn_client_protocol::api::history::LastAlias;
+use cairn_store::name::Name;
+
+use crate::names::{self, VOLUME_LABEL};
+use crate::objects::{ObjectRef, Volume};
+
+/// The move of a released volume to its last claim.
+pub(super) struct LastMove<'a> {
+    /// The name of the volume's history.
+    pub(super) name: Name,
+    pub(super) claim: &'a ObjectRef,
+    /// The alias that the history should have.
+    alias: String,
+    /// The name of the PersistentVolume.
+    volume: &'a str,
+}
+
+impl<'a> LastMove<'a> {
+    /// Returns `None` if the volume has never moved, or if one of `all` has continued its data.
+    pub(super) fn of(volume: &'a Volume, all: &[Volume]) -> Option<Self> {
+        let claim = volume.released_claim().filter(|_| volume.is_followed_by_backup())?;
+        let name = volume.name()?;
+        let alias = names::lasting_segment_of(&claim.namespace, &claim.name);
+        let is_successor = |other: &Volume| {
+            let is_later =
+                other.released_claim().is_none() || other.status.phase_since() > volume.status.phase_since();
+            other.segment() == volume.segment() && other.is_followed_by_backup() && is_later
+        };
+        let has_moved = volume.has_moved() || name.as_str() != alias;
+        (has_moved && !all.iter().any(is_successor)).then_some(Self {
+            name,
+            claim,
+            alias,
+            volume: &volume.metadata.name,
+        })
+    }
+
+    /// Returns whether the history still has the alias of an earlier claim.
+    pub(super) fn is_missing_from(&self, LastAlias { alias, labels }: &LastAlias) -> bool {
+        // Any other alias is that of a successor which has been deleted.
+        let is_earlier = *alias == self.name || labels.get(VOLUME_LABEL).is_some_and(|writer| writer == self.volume);
+        is_earlier && alias.as_str() != self.alias
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::names::{DRIVER, MOVED_ANNOTATION};
+
+    /// Returns a volume whose first claim was `shop/db`, and whose last one is in `namespace`.
+    fn volume(namespace: &str, phase: &str, second: u8, has_moved: bool) -> Volume {
+        let annotations = if has_moved { json!({ MOVED_ANNOTATION: "true" }) } else { json!({}) };
+        let object = json!({
+            "metadata": { "name": "own", "annotations": annotations },
+            "spec": {
+                "csi": { "driver": DRIVER, "volumeHandle": "kubernetes/shop/db", "volumeAttributes": { "restore": "auto" } },
+                "claimRef": { "namespace": namespace, "name": "db", "uid": "1" },
+            },
+            "status": { "phase": phase, "lastPhaseTransitionTime": format!("2027-01-01T00:00:0{second}Z") },
+        });
+        serde_json::from_value(object).unwrap()
+    }
+
+    #[test]
+    fn only_the_last_volume_of_a_moved_history_needs_the_bucket() {
+        for (case, own, other, expected) in [
+            ("never moved", volume("shop", "Released", 5, false), None, false),
+            ("moved", volume("store", "Released", 5, false), None, true),
+            ("moved back", volume("shop", "Released", 5, true), None, true),
+            ("still bound", volume("store", "Bound", 5, true), None, false),
+            ("bound successor", volume("store", "Released", 5, true), Some(("Bound", 1)), false),
+            ("released successor", volume("store", "Released", 5, true), Some(("Released", 6)), false),
+            ("predecessor", volume("store", "Released", 5, true), Some(("Released", 4)), true),
+        ] {
+            let other = other.map(|(phase, second)| volume("store", phase, second, false));
+            let all: Vec<_> = [own.clone()].into_iter().chain(other).collect();
+            assert_eq!(LastMove::of(&own, &all).is_some(), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn move_is_missed_if_the_alias_is_the_first_name_or_an_earlier_one_of_this_volume() {
+        for (last_claim, alias, writer, expected) in [
+            ("store", "store", Some("own"), false),
+            ("store", "shop", None, true),
+            ("store", "shop", Some("predecessor"), true),
+            ("store", "between", Some("own"), true),
+            ("store", "later", Some("successor"), false),
+            ("shop", "store", Some("own"), true),
+            ("shop", "shop", Some("own"), false),
+        ] {
+            let volume = volume(last_claim, "Released", 5, true);
+            let recorded = LastAlias {
+                alias: format!("kubernetes/{alias}/db").parse().unwrap(),
+                labels: writer.map(|writer| (VOLUME_LABEL.into(), writer.into())).into_iter().collect(),
+            };
+            let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&recorded);
+            assert_eq!(is_missed, expected, "{last_claim} {alias} {writer:?}");
+        }
+    }
+}
