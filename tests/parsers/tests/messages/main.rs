@@ -134,6 +134,11 @@ fn member_requests_match_the_released_bytes() {
 }
 
 #[test]
+fn samples_for_the_next_release_have_a_membership_with_a_voter() {
+    assert!(format!("{:?}", sample::samples::<PeerRequest>()).contains("configs: [{"));
+}
+
+#[test]
 fn member_replies_match_the_released_bytes() {
     assert_calls::<PeerResponse>("member-replies.txt", &RAFT_REPLIES);
 }

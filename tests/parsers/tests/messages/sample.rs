@@ -159,8 +159,10 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         visitor.visit_seq(Items { sampler: self, left })
     }
 
+    /// Produces a map whose key repeats the last number, so that the voter of a membership has an address.
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let left = self.length();
+        self.number = self.number.saturating_sub(1);
         visitor.visit_map(Items { sampler: self, left })
     }
 
