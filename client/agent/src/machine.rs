@@ -77,7 +77,7 @@ pub use changes::Status;
 pub use event::{
     Cut, Ended, Event, Here, Lease, Look, Open, Order, OtherWriter, Print, Refusal, Seen, Task, Unsaved, Writer,
 };
-pub use fall_back::{History, Kept};
+pub use fall_back::{History, Kept, Pin};
 pub use incidents::Incident;
 pub use mark::{Held, Left, Mark};
 pub use observed::Observed;

@@ -15,7 +15,7 @@ use super::agent::Agent;
 use super::branch;
 use super::name::output;
 use crate::host::Host;
-use crate::machine::{Event, History, Kept, Origin, Print, Topic, Unsaved};
+use crate::machine::{Event, History, Kept, Origin, Pin, Print, Topic, Unsaved};
 
 /// Delays after a failed change of the retention.
 const RETAIN_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Duration::from_secs(10));
@@ -24,12 +24,16 @@ const RETAIN_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(200), Du
 pub(super) async fn review<H: Host>(agent: &Agent<'_, H>) -> Event {
     let history = async {
         let shown = agent.client.show(agent.name()).await?;
-        let labels = agent.client.steering(agent.name()).await?.labels;
+        let steered = agent.client.steering(agent.name()).await?;
         let versions = shown.versions.iter().map(|detail| Kept {
             version: detail.version,
             created: detail.created,
-            origin: labels.get(&detail.version).map(Origin::of).unwrap_or_default(),
-            pinned: detail.pinned,
+            origin: steered.labels.get(&detail.version).map(Origin::of).unwrap_or_default(),
+            pin: match (detail.pinned, steered.agent_pins.contains(&detail.version)) {
+                (false, _) => Pin::None,
+                (true, false) => Pin::User,
+                (true, true) => Pin::Agent,
+            },
         });
         let situation = agent.situation(false).await?;
         Ok::<_, Fault>(History { versions: versions.collect(), situation, is_obstructed: agent.host.is_obstructed() })

@@ -35,8 +35,19 @@ pub struct Kept {
     pub created: WallTime,
     /// The way in which it was taken.
     pub origin: Origin,
-    /// Whether it is pinned.
-    pub pinned: bool,
+    /// Whether it is pinned, and by whom.
+    pub pin: Pin,
+}
+
+/// The evidence of a pin that a version is good, from weak to strong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pin {
+    /// The version is not pinned.
+    None,
+    /// A user has pinned it, for any reason.
+    User,
+    /// Only agents have pinned it, in order to go back to it.
+    Agent,
 }
 
 /// The limits of one step back.
@@ -44,8 +55,8 @@ pub struct Kept {
 pub(super) struct Reach {
     /// The oldest version that has been tried.
     pub(super) below: Version,
-    /// Whether only a pinned version is worth trying.
-    pub(super) only_pinned: bool,
+    /// The weakest pin with which a version is worth trying.
+    pub(super) pin_min: Pin,
     /// Most good work to give up. The work of the failing runs does not count.
     pub(super) span: Duration,
 }
@@ -69,18 +80,11 @@ impl History {
         }
         // Later versions are only the states that the failures have left.
         let below = first_failed.map_or(reach.below, |first| first.next().min(reach.below));
-        let older = self.newest(|kept| kept.version < below && (kept.pinned || !reach.only_pinned));
+        let older = self.newest(|kept| kept.version < below && kept.pin >= reach.pin_min);
         let older = older.ok_or("no older version is left")?;
         let worked = self.situation.worked_until.map_or(u64::MAX, |until| until.0.saturating_sub(older.created.0));
         let lost = Duration::from_millis(head.created.0.abs_diff(older.created.0).min(worked));
         if lost < reach.span { Ok(older.version) } else { Err("no older version is within --fall-back") }
-    }
-
-    /// Returns whether another pin is worth trying if `tried` fails too. A recent pin may have the fault, but no pin is
-    /// better than the proven version.
-    pub(super) fn has_pin_below(&self, tried: Version, span: Duration) -> bool {
-        let next = self.choose(Reach { below: tried, only_pinned: true, span });
-        next.is_ok_and(|next| self.situation.proven.is_some_and(|proven| proven <= next))
     }
 
     /// Returns the newest version that cannot have half a checkpoint, if it is no cut. One from before the run of a cut
@@ -118,7 +122,7 @@ mod tests {
             version: Version(n),
             created: WallTime(n * 60_000),
             origin,
-            pinned: false,
+            pin: Pin::None,
         };
         let history = History {
             versions: versions.iter().map(kept).collect(),
@@ -126,7 +130,7 @@ mod tests {
             is_obstructed: false,
         };
         let below = history.versions.last().unwrap().version;
-        history.choose(Reach { below, only_pinned: false, span: Duration::from_secs(600) }).ok().map(|found| found.0)
+        history.choose(Reach { below, pin_min: Pin::None, span: Duration::from_secs(600) }).ok().map(|found| found.0)
     }
 
     fn failing(seconds: u64) -> Situation {
@@ -146,25 +150,22 @@ mod tests {
 
     #[test]
     fn machine_without_the_program_abandons_no_version() {
-        let kept = |n| Kept { version: Version(n), created: WallTime(n), origin: PLAIN, pinned: false };
+        let kept = |n| Kept { version: Version(n), created: WallTime(n), origin: PLAIN, pin: Pin::None };
         let chosen = [false, true].map(|is_obstructed| {
             let history = History { versions: vec![kept(4), kept(5)], situation: failing(60), is_obstructed };
-            history.choose(Reach { below: Version(5), only_pinned: false, span: Duration::MAX }).ok()
+            history.choose(Reach { below: Version(5), pin_min: Pin::None, span: Duration::MAX }).ok()
         });
         assert_eq!(chosen, [Some(Version(4)), None]);
     }
 
     #[test]
-    fn further_pins_are_tried_down_to_the_proven_version_and_within_the_span() {
-        let kept = |n| Kept { version: Version(n), created: WallTime(n * 60_000), origin: PLAIN, pinned: n != 6 };
-        let has_next = |proven: Option<u64>, span_minutes| {
-            let situation = Situation { proven: proven.map(Version), ..failing(60) };
-            let history = History { versions: (3..=9).map(kept).collect(), situation, is_obstructed: false };
-            [7, 5, 4].map(|tried| history.has_pin_below(Version(tried), Duration::from_mins(span_minutes)))
-        };
-        assert_eq!(has_next(Some(4), 10), [true, true, false]);
-        assert_eq!(has_next(Some(4), 5), [true, false, false]);
-        assert_eq!(has_next(None, 10), [false; 3]);
+    fn step_back_passes_the_versions_with_a_weaker_pin() {
+        let kept = |(n, pin)| Kept { version: Version(n), created: WallTime(n), origin: PLAIN, pin };
+        let versions = [(3, Pin::Agent), (4, Pin::User), (5, Pin::None), (6, Pin::Agent)].map(kept).into();
+        let history = History { versions, situation: failing(60), is_obstructed: false };
+        let chosen = [Pin::None, Pin::User, Pin::Agent]
+            .map(|pin_min| history.choose(Reach { below: Version(6), pin_min, span: Duration::MAX }).unwrap().0);
+        assert_eq!(chosen, [5, 4, 3]);
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(super) enum From {
     Older,
     /// The newest pinned version that is older still. Agents pin versions that are known to be good.
     Pinned,
+    /// The next older version that an agent has pinned. A pin from just before a crash may have the fault too.
+    FurtherPin,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,9 +47,9 @@ impl Restarts {
         Self { limit, count: 0, backoff: BACKOFF, has_further_pin: false }
     }
 
-    /// Allows one restart beyond the limit, from the next older pin. Each pin allows at most one.
-    pub(super) fn allow_further_pin(&mut self) {
-        self.has_further_pin = true;
+    /// Allows or forbids one restart beyond the limit, from the next older pin.
+    pub(super) fn set_further_pin(&mut self, is_allowed: bool) {
+        self.has_further_pin = is_allowed;
     }
 
     /// Returns the next restart, or `None` if the limit is reached. A run that `was_steady` resets the count.
@@ -59,7 +61,7 @@ impl Restarts {
             *self = Self::new(self.limit);
         }
         if self.count >= self.limit {
-            return take(&mut self.has_further_pin).then_some(Restart { pause: PAUSE_MIN, from: From::Pinned });
+            return take(&mut self.has_further_pin).then_some(Restart { pause: PAUSE_MIN, from: From::FurtherPin });
         }
         let pause = self.backoff.next_delay();
         self.count += 1;

@@ -249,11 +249,13 @@ impl Words<'_> {
             version,
             created: WallTime(version.0 * 60_000),
             origin: if list("half").contains(&version) { Origin::HalfCopy } else { Origin::Plain },
-            pinned: list("pinned").contains(&version),
+            pin: [("pinned", Pin::Agent), ("users", Pin::User)]
+                .into_iter()
+                .find_map(|(key, pin)| list(key).contains(&version).then_some(pin))
+                .unwrap_or(Pin::None),
         };
         let situation = Situation {
             failing_for: self.get("failing").map(time).unwrap_or_default(),
-            proven: self.version("proven"),
             has_standby: self.has("standby"),
             is_last_resort: self.has("last-resort"),
             has_failed_elsewhere: self.has("elsewhere"),

@@ -10,7 +10,7 @@ use super::{CommandState, Running};
 use crate::machine::action::{Action, Topic};
 use crate::machine::context::{Context, STALLED_MAX};
 use crate::machine::event::Event;
-use crate::machine::fall_back::{History, Reach};
+use crate::machine::fall_back::{History, Pin, Reach};
 use crate::machine::restarts::From;
 use crate::machine::settings::Capture;
 use crate::machine::transition::Next;
@@ -49,7 +49,10 @@ impl Running {
             }
             Event::Failed(fault) if self.may_be_empty() => return self.stalled(context, from, &fault),
             // The cluster is unreachable, or cannot pin the version that would be abandoned.
-            _ => self.keep_state(context),
+            _ => {
+                self.restarts.set_further_pin(false);
+                self.keep_state(context);
+            }
         }
         Next::Stay(self)
     }
@@ -61,20 +64,23 @@ impl Running {
             _ if saves.version.is_none() || !saves.may_go_back(from != From::Newest) => self.keep_state(context),
             From::Here => self.keep_state(context),
             From::Newest => self.load_newest(context),
-            From::Older | From::Pinned => context.act(Action::Review),
+            From::Older | From::Pinned | From::FurtherPin => context.act(Action::Review),
         }
     }
 
     fn fall_back(&mut self, context: &mut Context<'_>, from: From, history: &History) {
         let head = self.own.saves.version;
         let below = self.older.or(head).unwrap_or_default();
-        let only_pinned = from == From::Pinned;
+        let pin_min = match from {
+            From::FurtherPin => Pin::Agent,
+            From::Pinned => Pin::User,
+            From::Here | From::Newest | From::Older => Pin::None,
+        };
         let span = context.settings.fall_back;
-        match history.choose(Reach { below, only_pinned, span }) {
+        match history.choose(Reach { below, pin_min, span }) {
             Ok(version) => {
-                if only_pinned && history.has_pin_below(version, span) {
-                    self.restarts.allow_further_pin();
-                }
+                let further = history.choose(Reach { below: version, pin_min: Pin::Agent, span });
+                self.restarts.set_further_pin(pin_min > Pin::None && further.is_ok());
                 self.own.saves.good.skip(head);
                 context.memory.set_outdated(self.own.epoch);
                 self.mark_saved(context);
