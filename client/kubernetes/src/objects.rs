@@ -14,7 +14,7 @@ use serde_json::Value;
 
 pub(super) use self::budgets::Budget;
 pub(super) use self::snapshots::{Content, Snapshot};
-use super::names::{DRIVER, ELSEWHERE_PREFIX, MOVED_ANNOTATION, TAINT, USED_ANNOTATION, segment_of};
+use super::names::{ALIAS_ANNOTATION, DRIVER, ELSEWHERE_PREFIX, TAINT, USED_ANNOTATION, segment_of};
 use super::parameters::{self, Parameters};
 use crate::quantity::Storage;
 
@@ -260,9 +260,9 @@ impl Volume {
         self.metadata.annotation(USED_ANNOTATION).is_some()
     }
 
-    /// Returns whether the bucket may know this volume under the name of another claim than its first.
-    pub(super) fn has_moved(&self) -> bool {
-        self.metadata.annotation(MOVED_ANNOTATION).is_some()
+    /// Returns whether the bucket is known to have recorded this alias last. It has the volume's own name at first.
+    pub(super) fn has_recorded(&self, alias: &str) -> bool {
+        self.metadata.annotation(ALIAS_ANNOTATION).or(self.segment()) == Some(alias)
     }
 
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {

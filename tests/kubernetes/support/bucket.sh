@@ -23,8 +23,6 @@ start_bucket() {
     await "the bucket exists" lab client curl -fsS --noproxy '*' -X PUT --data . "http://$BUCKET_HOST:8888/buckets/lab/ready"
 }
 
-has_object() { lab client curl -fsSI --noproxy '*' "http://$BUCKET_HOST:8888/buckets/lab/prod/$1"; }
-
 stop_bucket() {
     [ -n "${bucket_job:-}" ] || return 0
     kill -KILL "$(cat "$bucket/pid")"

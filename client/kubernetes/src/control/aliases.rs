@@ -18,7 +18,7 @@ use super::attempts::Attempts;
 use super::context::{BUCKET_TIMEOUT, Context};
 use crate::events::Event;
 use crate::message::describe;
-use crate::names::{self, CAPACITY_LABEL, MOVED_ANNOTATION, VOLUME_LABEL};
+use crate::names::{self, ALIAS_ANNOTATION, CAPACITY_LABEL, VOLUME_LABEL};
 use crate::objects::{ObjectRef, Volume};
 use crate::sharing;
 
@@ -99,22 +99,24 @@ async fn missed_move<'a>(
 
 /// Returns `false` if the volume has changed. A stale cache must not bring its former claim back.
 async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> Result<bool, Report> {
-    // The annotation comes first, so that only the volumes which have it need the bucket for their deletion.
-    let is_current = if request.name == request.alias || volume.has_moved() {
-        context.api.is_current(volume).await?
-    } else {
-        context.api.annotate(volume, json!({ MOVED_ANNOTATION: "true" })).await?
-    };
-    if is_current {
-        context.cairn.send(request).await?;
+    let annotate = |alias: &str| context.api.annotate(volume, json!({ ALIAS_ANNOTATION: alias }));
+    let has_moved = !volume.has_recorded(request.alias.as_str());
+    // The outcome of the write may stay unknown. The next pass continues with the changed volume.
+    if has_moved && volume.metadata.annotation(ALIAS_ANNOTATION) != Some("") {
+        annotate("").await?;
+        return Ok(false);
     }
-    Ok(is_current)
+    if !context.api.is_current(volume).await? {
+        return Ok(false);
+    }
+    context.cairn.send(request).await?;
+    Ok(!has_moved || annotate(request.alias.as_str()).await?)
 }
 
 /// Warns if the claim's name may lead to other data. `backups` reports a bucket that fails for all volumes.
 fn report_failure(context: &Context<'_>, volume: &Volume, SetAlias { name, alias, .. }: &SetAlias, report: &Report) {
     let why = describe(report);
-    match volume.bound_claim().filter(|_| name != alias || volume.has_moved()) {
+    match volume.bound_claim().filter(|_| name != alias || !volume.has_recorded(alias.as_str())) {
         Some(claim) => {
             let message = format!("the bucket may not know that {name} belongs to this claim: {why}");
             context.kube.on_claim(claim, Event::warning("NotBackedUp", message));

@@ -18,7 +18,7 @@ pub(super) struct LastMove<'a> {
 }
 
 impl<'a> LastMove<'a> {
-    /// Returns `None` if the volume has never moved, or if one of `all` has continued its data.
+    /// Returns `None` if the volume is known to have its last claim as its alias, or if one of `all` has continued its data.
     pub(super) fn of(volume: &'a Volume, all: &[Volume]) -> Option<Self> {
         let claim = volume.released_claim().filter(|_| volume.is_followed_by_backup())?;
         let name = volume.name()?;
@@ -28,8 +28,7 @@ impl<'a> LastMove<'a> {
                 other.released_claim().is_none() || other.status.phase_since() > volume.status.phase_since();
             other.segment() == volume.segment() && other.is_followed_by_backup() && is_later
         };
-        let has_moved = volume.has_moved() || name.as_str() != alias;
-        (has_moved && !all.iter().any(is_successor)).then_some(Self {
+        (!volume.has_recorded(&alias) && !all.iter().any(is_successor)).then_some(Self {
             name,
             claim,
             alias,
@@ -50,11 +49,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::names::{DRIVER, MOVED_ANNOTATION};
+    use crate::names::{ALIAS_ANNOTATION, DRIVER};
 
     /// Returns a volume whose first claim was `shop/db`, and whose last one is in `namespace`.
-    fn volume(namespace: &str, phase: &str, second: u8, has_moved: bool) -> Volume {
-        let annotations = if has_moved { json!({ MOVED_ANNOTATION: "true" }) } else { json!({}) };
+    fn volume(namespace: &str, phase: &str, second: u8, recorded: Option<&str>) -> Volume {
+        let annotations = recorded.map_or(json!({}), |alias| json!({ ALIAS_ANNOTATION: alias }));
         let object = json!({
             "metadata": { "name": "own", "annotations": annotations },
             "spec": {
@@ -67,17 +66,20 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_volume_of_a_moved_history_needs_the_bucket() {
+    fn only_the_last_volume_with_an_unconfirmed_move_needs_the_bucket() {
+        let store = Some("kubernetes/store/db");
         for (case, own, other, expected) in [
-            ("never moved", volume("shop", "Released", 5, false), None, false),
-            ("moved", volume("store", "Released", 5, false), None, true),
-            ("moved back", volume("shop", "Released", 5, true), None, true),
-            ("still bound", volume("store", "Bound", 5, true), None, false),
-            ("bound successor", volume("store", "Released", 5, true), Some(("Bound", 1)), false),
-            ("released successor", volume("store", "Released", 5, true), Some(("Released", 6)), false),
-            ("predecessor", volume("store", "Released", 5, true), Some(("Released", 4)), true),
+            ("never moved", volume("shop", "Released", 5, None), None, false),
+            ("moved", volume("store", "Released", 5, None), None, true),
+            ("confirmed", volume("store", "Released", 5, store), None, false),
+            ("moved back", volume("shop", "Released", 5, store), None, true),
+            ("moved back during the write", volume("shop", "Released", 5, Some("")), None, true),
+            ("still bound", volume("store", "Bound", 5, None), None, false),
+            ("bound successor", volume("store", "Released", 5, None), Some(("Bound", 1)), false),
+            ("released successor", volume("store", "Released", 5, None), Some(("Released", 6)), false),
+            ("predecessor", volume("store", "Released", 5, None), Some(("Released", 4)), true),
         ] {
-            let other = other.map(|(phase, second)| volume("store", phase, second, false));
+            let other = other.map(|(phase, second)| volume("store", phase, second, None));
             let all: Vec<_> = [own.clone()].into_iter().chain(other).collect();
             assert_eq!(LastMove::of(&own, &all).is_some(), expected, "{case}");
         }
@@ -94,7 +96,7 @@ mod tests {
             ("shop", "store", Some("own"), true),
             ("shop", "shop", Some("own"), false),
         ] {
-            let volume = volume(last_claim, "Released", 5, true);
+            let volume = volume(last_claim, "Released", 5, Some(""));
             let recorded = LastAlias {
                 alias: format!("kubernetes/{alias}/db").parse().unwrap(),
                 labels: writer.map(|writer| (VOLUME_LABEL.into(), writer.into())).into_iter().collect(),
