@@ -30,6 +30,10 @@ impl Running {
             context.report(OwnerReport::Failed);
         }
         self.older = self.older.filter(|_| !up.is_steady());
+        if self.own.saves.on_trial.is_none() {
+            // The run has been saved as the newest version, so the next agent would not return from a further pin.
+            self.restarts.set_further_pin(false);
+        }
         let restart = match self.restarts.next(up.is_steady()) {
             Some(restart) if is_unserved => Restart { from: From::Here, ..restart },
             Some(restart) => restart,
