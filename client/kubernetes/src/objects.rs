@@ -14,7 +14,9 @@ use serde_json::Value;
 
 pub(super) use self::budgets::Budget;
 pub(super) use self::snapshots::{Content, Snapshot};
-use super::names::{ALIAS_ANNOTATION, DRIVER, ELSEWHERE_PREFIX, TAINT, USED_ANNOTATION, segment_of};
+use super::names::{
+    DRIVER, ELSEWHERE_PREFIX, RECORDED_ANNOTATION, TAINT, USED_ANNOTATION, lasting_segment_of, segment_of,
+};
 use super::parameters::{self, Parameters};
 use crate::quantity::Storage;
 
@@ -260,9 +262,12 @@ impl Volume {
         self.metadata.annotation(USED_ANNOTATION).is_some()
     }
 
-    /// Returns whether the bucket is known to have recorded this alias last. It has the volume's own name at first.
-    pub(super) fn has_recorded(&self, alias: &str) -> bool {
-        self.metadata.annotation(ALIAS_ANNOTATION).or(self.segment()) == Some(alias)
+    /// Returns whether the bucket is known to have this claim's name for the volume. The first claim needs no record.
+    pub(super) fn is_recorded_for(&self, claim: &ObjectRef) -> bool {
+        match self.metadata.annotation(RECORDED_ANNOTATION) {
+            Some(uid) => !uid.is_empty() && uid == claim.uid,
+            None => self.segment() == Some(&lasting_segment_of(&claim.namespace, &claim.name)),
+        }
     }
 
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {

@@ -181,8 +181,8 @@ case_move_back_that_the_bucket_has_missed() {
     claim db db
     app db db
     expect_note db moved
-    await "the bucket has recorded the move" prints kubernetes/store/db \
-        field "pv/$volume" '.metadata.annotations.csi\.cairn\.internal/alias'
+    await "the bucket has recorded the move" prints "$(field pvc/db .metadata.uid)" \
+        field "pv/$volume" '.metadata.annotations.csi\.cairn\.internal/recorded'
     stop_app db
 
     release_volume db

@@ -8,7 +8,7 @@ mod last_move;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cairn_client_protocol::api::history::{SetAlias, ShowAlias};
+use cairn_client_protocol::api::history::{ResolveAlias, SetAlias, ShowAlias};
 use cairn_client_terminal::report::Report;
 use cairn_store::steering::Labels;
 use serde_json::json;
@@ -18,7 +18,7 @@ use super::attempts::Attempts;
 use super::context::{BUCKET_TIMEOUT, Context};
 use crate::events::Event;
 use crate::message::describe;
-use crate::names::{self, ALIAS_ANNOTATION, CAPACITY_LABEL, VOLUME_LABEL};
+use crate::names::{self, CAPACITY_LABEL, RECORDED_ANNOTATION, VOLUME_LABEL};
 use crate::objects::{ObjectRef, Volume};
 use crate::sharing;
 
@@ -34,7 +34,8 @@ pub(super) async fn run(context: &Context<'_>) -> ! {
         let all = context.volumes.objects().await;
         // Another volume may have had the alias while this one was not bound.
         recorded.retain(|uid, (request, at)| {
-            at.elapsed() < CHECK_INTERVAL && all.get(uid).and_then(request_for).as_ref() == Some(request)
+            let volume = all.get(uid).filter(|volume| unrecorded_claim(volume).is_none());
+            at.elapsed() < CHECK_INTERVAL && volume.and_then(request_for).as_ref() == Some(request)
         });
         for (uid, volume) in all.iter() {
             if !recorded.contains_key(uid)
@@ -51,6 +52,11 @@ pub(super) async fn run(context: &Context<'_>) -> ! {
         }
         attempts.end_pass().await;
     }
+}
+
+/// Returns the claim of a bound volume, unless the bucket is known to have its name.
+fn unrecorded_claim(volume: &Volume) -> Option<&ObjectRef> {
+    volume.bound_claim().filter(|claim| !volume.is_recorded_for(claim))
 }
 
 fn request_for(volume: &Volume) -> Option<SetAlias> {
@@ -93,16 +99,19 @@ async fn missed_move<'a>(
     all: &[Volume],
 ) -> Result<Option<LastMove<'a>>, Report> {
     let Some(last) = LastMove::of(volume, all) else { return Ok(None) };
-    let recorded = context.cairn.with_timeout(BUCKET_TIMEOUT).send(&ShowAlias { name: last.name.clone() }).await?;
-    Ok(last.is_missing_from(&recorded).then_some(last))
+    let cairn = context.cairn.with_timeout(BUCKET_TIMEOUT);
+    let recorded = cairn.send(&ShowAlias { name: last.name.clone() }).await?;
+    let target = cairn.send(&ResolveAlias { alias: recorded.alias.clone() }).await?;
+    let leads_here = target.is_some_and(|target| target.name == last.name);
+    Ok(last.is_missing_from(&recorded, leads_here).then_some(last))
 }
 
 /// Returns `false` if the volume has changed. A stale cache must not bring its former claim back.
 async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> Result<bool, Report> {
-    let annotate = |alias: &str| context.api.annotate(volume, json!({ ALIAS_ANNOTATION: alias }));
-    let has_moved = !volume.has_recorded(request.alias.as_str());
-    // The outcome of the write may stay unknown. The next pass continues with the changed volume.
-    if has_moved && volume.metadata.annotation(ALIAS_ANNOTATION) != Some("") {
+    let annotate = |uid: &str| context.api.annotate(volume, json!({ RECORDED_ANNOTATION: uid }));
+    let claim = unrecorded_claim(volume);
+    // Without the annotation, a move back to the first claim would pass for no move. The next pass continues.
+    if claim.is_some() && volume.metadata.annotation(RECORDED_ANNOTATION).is_none() {
         annotate("").await?;
         return Ok(false);
     }
@@ -110,13 +119,14 @@ async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> R
         return Ok(false);
     }
     context.cairn.send(request).await?;
-    Ok(!has_moved || annotate(request.alias.as_str()).await?)
+    let Some(claim) = claim else { return Ok(true) };
+    Ok(annotate(&claim.uid).await?)
 }
 
 /// Warns if the claim's name may lead to other data. `backups` reports a bucket that fails for all volumes.
 fn report_failure(context: &Context<'_>, volume: &Volume, SetAlias { name, alias, .. }: &SetAlias, report: &Report) {
     let why = describe(report);
-    match volume.bound_claim().filter(|_| name != alias || !volume.has_recorded(alias.as_str())) {
+    match volume.bound_claim().filter(|claim| name != alias || !volume.is_recorded_for(claim)) {
         Some(claim) => {
             let message = format!("the bucket may not know that {name} belongs to this claim: {why}");
             context.kube.on_claim(claim, Event::warning("NotBackedUp", message));

@@ -28,7 +28,7 @@ impl<'a> LastMove<'a> {
                 other.released_claim().is_none() || other.status.phase_since() > volume.status.phase_since();
             other.segment() == volume.segment() && other.is_followed_by_backup() && is_later
         };
-        (!volume.has_recorded(&alias) && !all.iter().any(is_successor)).then_some(Self {
+        (!volume.is_recorded_for(claim) && !all.iter().any(is_successor)).then_some(Self {
             name,
             claim,
             alias,
@@ -36,11 +36,15 @@ impl<'a> LastMove<'a> {
         })
     }
 
-    /// Returns whether the history still has the alias of an earlier claim.
-    pub(super) fn is_missing_from(&self, LastAlias { alias, labels }: &LastAlias) -> bool {
+    /// Returns whether the history still has the alias of an earlier claim, or only half of the new one. `leads_here`
+    /// is whether its last alias resolves to it.
+    pub(super) fn is_missing_from(&self, LastAlias { alias, labels }: &LastAlias, leads_here: bool) -> bool {
+        let is_own = labels.get(VOLUME_LABEL).is_some_and(|writer| writer == self.volume);
+        if alias.as_str() == self.alias {
+            return is_own && !leads_here;
+        }
         // Any other alias is that of a successor which has been deleted.
-        let is_earlier = *alias == self.name || labels.get(VOLUME_LABEL).is_some_and(|writer| writer == self.volume);
-        is_earlier && alias.as_str() != self.alias
+        is_own || *alias == self.name
     }
 }
 
@@ -49,16 +53,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::names::{ALIAS_ANNOTATION, DRIVER};
+    use crate::names::{DRIVER, RECORDED_ANNOTATION};
 
     /// Returns a volume whose first claim was `shop/db`, and whose last one is in `namespace`.
     fn volume(namespace: &str, phase: &str, second: u8, recorded: Option<&str>) -> Volume {
-        let annotations = recorded.map_or(json!({}), |alias| json!({ ALIAS_ANNOTATION: alias }));
+        let annotations = recorded.map_or(json!({}), |uid| json!({ RECORDED_ANNOTATION: uid }));
         let object = json!({
             "metadata": { "name": "own", "annotations": annotations },
             "spec": {
                 "csi": { "driver": DRIVER, "volumeHandle": "kubernetes/shop/db", "volumeAttributes": { "restore": "auto" } },
-                "claimRef": { "namespace": namespace, "name": "db", "uid": "1" },
+                "claimRef": { "namespace": namespace, "name": "db", "uid": "last" },
             },
             "status": { "phase": phase, "lastPhaseTransitionTime": format!("2027-01-01T00:00:0{second}Z") },
         });
@@ -67,12 +71,12 @@ mod tests {
 
     #[test]
     fn only_the_last_volume_with_an_unconfirmed_move_needs_the_bucket() {
-        let store = Some("kubernetes/store/db");
         for (case, own, other, expected) in [
             ("never moved", volume("shop", "Released", 5, None), None, false),
             ("moved", volume("store", "Released", 5, None), None, true),
-            ("confirmed", volume("store", "Released", 5, store), None, false),
-            ("moved back", volume("shop", "Released", 5, store), None, true),
+            ("confirmed", volume("store", "Released", 5, Some("last")), None, false),
+            ("bound again", volume("store", "Released", 5, Some("earlier")), None, true),
+            ("moved back", volume("shop", "Released", 5, Some("earlier")), None, true),
             ("moved back during the write", volume("shop", "Released", 5, Some("")), None, true),
             ("still bound", volume("store", "Bound", 5, None), None, false),
             ("bound successor", volume("store", "Released", 5, None), Some(("Bound", 1)), false),
@@ -86,23 +90,25 @@ mod tests {
     }
 
     #[test]
-    fn move_is_missed_if_the_alias_is_the_first_name_or_an_earlier_one_of_this_volume() {
-        for (last_claim, alias, writer, expected) in [
-            ("store", "store", Some("own"), false),
-            ("store", "shop", None, true),
-            ("store", "shop", Some("predecessor"), true),
-            ("store", "between", Some("own"), true),
-            ("store", "later", Some("successor"), false),
-            ("shop", "store", Some("own"), true),
-            ("shop", "shop", Some("own"), false),
+    fn move_is_missed_if_the_alias_is_earlier_or_half_written() {
+        for (last_claim, alias, writer, leads_here, expected) in [
+            ("store", "store", Some("own"), true, false),
+            ("store", "store", Some("own"), false, true),
+            ("store", "store", Some("successor"), false, false),
+            ("store", "shop", None, true, true),
+            ("store", "shop", Some("predecessor"), true, true),
+            ("store", "between", Some("own"), true, true),
+            ("store", "later", Some("successor"), true, false),
+            ("shop", "store", Some("own"), true, true),
+            ("shop", "shop", Some("own"), true, false),
         ] {
             let volume = volume(last_claim, "Released", 5, Some(""));
             let recorded = LastAlias {
                 alias: format!("kubernetes/{alias}/db").parse().unwrap(),
                 labels: writer.map(|writer| (VOLUME_LABEL.into(), writer.into())).into_iter().collect(),
             };
-            let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&recorded);
-            assert_eq!(is_missed, expected, "{last_claim} {alias} {writer:?}");
+            let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&recorded, leads_here);
+            assert_eq!(is_missed, expected, "{last_claim} {alias} {writer:?} {leads_here}");
         }
     }
 }
