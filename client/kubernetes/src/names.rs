@@ -41,6 +41,8 @@ pub(super) const COPY_LABEL: &str = "kubernetes-copy";
 pub(super) const SIZE_LABEL: &str = "kubernetes-size";
 /// Label of a history's alias with the name of the PersistentVolume that has recorded it.
 pub(super) const VOLUME_LABEL: &str = "kubernetes-volume";
+/// Label of a history's alias with the time at which that volume was bound or released, in the form of RFC 3339.
+pub(super) const SINCE_LABEL: &str = "kubernetes-since";
 /// Label of a history's alias with the capacity of its volume, such as `10Gi`.
 pub(super) const CAPACITY_LABEL: &str = "kubernetes-capacity";
 

@@ -18,7 +18,7 @@ use super::attempts::Attempts;
 use super::context::{BUCKET_TIMEOUT, Context};
 use crate::events::Event;
 use crate::message::describe;
-use crate::names::{self, CAPACITY_LABEL, RECORDED_ANNOTATION, VOLUME_LABEL};
+use crate::names::{self, CAPACITY_LABEL, RECORDED_ANNOTATION, SINCE_LABEL, VOLUME_LABEL};
 use crate::objects::{ObjectRef, Volume};
 use crate::sharing;
 
@@ -63,12 +63,17 @@ fn request_for(volume: &Volume) -> Option<SetAlias> {
     volume.parameters()?.restore?;
     let claim = volume.bound_claim()?;
     let alias = names::lasting_segment_of(&claim.namespace, &claim.name).parse().ok()?;
-    let labels = [
-        (CAPACITY_LABEL.into(), volume.spec.capacity.storage.clone()),
-        (VOLUME_LABEL.into(), volume.metadata.name.clone()),
-    ]
-    .into();
-    Some(SetAlias { name: volume.name()?, alias, labels })
+    Some(SetAlias { name: volume.name()?, alias, labels: labels_of(volume) })
+}
+
+fn labels_of(volume: &Volume) -> Labels {
+    let mut labels = Labels::new();
+    labels.insert(CAPACITY_LABEL.into(), volume.spec.capacity.storage.clone());
+    labels.insert(VOLUME_LABEL.into(), volume.metadata.name.clone());
+    if let Some(since) = volume.status.phase_since() {
+        labels.insert(SINCE_LABEL.into(), humantime::format_rfc3339(since).to_string());
+    }
+    labels
 }
 
 /// Fails if the bucket has not recorded that a released volume was moved to its last claim.
@@ -90,7 +95,7 @@ pub(super) async fn end_outdated(context: &Context<'_>, volume: &Volume, all: &[
     let Some(LastMove { name, claim, .. }) = missed_move(context, volume, all).await? else { return Ok(()) };
     // No later claim has this one's id.
     let alias = names::parse(&claim.segment())?;
-    Ok(context.cairn.send(&SetAlias { name, alias, labels: Labels::new() }).await?)
+    Ok(context.cairn.send(&SetAlias { name, alias, labels: labels_of(volume) }).await?)
 }
 
 async fn missed_move<'a>(

@@ -1,9 +1,11 @@
 //! Decides without IO whether the bucket has missed the last move of a released volume.
 
+use std::time::SystemTime;
+
 use cairn_client_protocol::api::history::LastAlias;
 use cairn_store::name::Name;
 
-use crate::names::{self, VOLUME_LABEL};
+use crate::names::{self, SINCE_LABEL, VOLUME_LABEL};
 use crate::objects::{ObjectRef, Volume};
 
 /// The move of a released volume to its last claim.
@@ -15,6 +17,7 @@ pub(super) struct LastMove<'a> {
     alias: String,
     /// The name of the PersistentVolume.
     volume: &'a str,
+    released: Option<SystemTime>,
 }
 
 impl<'a> LastMove<'a> {
@@ -33,6 +36,7 @@ impl<'a> LastMove<'a> {
             claim,
             alias,
             volume: &volume.metadata.name,
+            released: volume.status.phase_since(),
         })
     }
 
@@ -43,8 +47,10 @@ impl<'a> LastMove<'a> {
         if alias.as_str() == self.alias {
             return is_own && !leads_here;
         }
-        // Any other alias is that of a successor which has been deleted.
-        is_own || *alias == self.name
+        // A volume that was bound after this one's release has continued the data, and has been deleted since.
+        let since = labels.get(SINCE_LABEL).and_then(|since| humantime::parse_rfc3339(since).ok());
+        let is_later = since.zip(self.released).is_some_and(|(since, released)| since >= released);
+        is_own || !is_later
     }
 }
 
@@ -91,21 +97,29 @@ mod tests {
 
     #[test]
     fn move_is_missed_if_the_alias_is_earlier_or_half_written() {
+        // The volume was released in second 5.
+        let [own, predecessor, successor] = [("own", 3), ("predecessor", 1), ("successor", 5)].map(Some);
         for (last_claim, alias, writer, leads_here, expected) in [
-            ("store", "store", Some("own"), true, false),
-            ("store", "store", Some("own"), false, true),
-            ("store", "store", Some("successor"), false, false),
+            ("store", "store", own, true, false),
+            ("store", "store", own, false, true),
+            ("store", "store", successor, false, false),
             ("store", "shop", None, true, true),
-            ("store", "shop", Some("predecessor"), true, true),
-            ("store", "between", Some("own"), true, true),
-            ("store", "later", Some("successor"), true, false),
-            ("shop", "store", Some("own"), true, true),
-            ("shop", "shop", Some("own"), true, false),
+            ("store", "shop", predecessor, true, true),
+            ("store", "shop", successor, true, false),
+            ("store", "between", own, true, true),
+            ("store", "between", Some(("own", 5)), true, true),
+            ("store", "between", predecessor, true, true),
+            ("store", "later", successor, true, false),
+            ("shop", "store", own, true, true),
+            ("shop", "shop", own, true, false),
         ] {
             let volume = volume(last_claim, "Released", 5, Some(""));
+            let labels = writer.map(|(name, second)| {
+                [(VOLUME_LABEL.into(), name.into()), (SINCE_LABEL.into(), format!("2027-01-01T00:00:0{second}Z"))]
+            });
             let recorded = LastAlias {
                 alias: format!("kubernetes/{alias}/db").parse().unwrap(),
-                labels: writer.map(|writer| (VOLUME_LABEL.into(), writer.into())).into_iter().collect(),
+                labels: labels.into_iter().flatten().collect(),
             };
             let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&recorded, leads_here);
             assert_eq!(is_missed, expected, "{last_claim} {alias} {writer:?} {leads_here}");
