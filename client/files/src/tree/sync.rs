@@ -8,7 +8,9 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::thread;
+use std::sync::mpsc::sync_channel;
+use std::sync::{Mutex, OnceLock};
+use std::{iter, thread};
 
 use cairn_store::disk::FsType;
 use cairn_store::proc;
@@ -20,8 +22,9 @@ use crate::tree::walk::walk;
 const SMALL_ENTRIES_MAX: usize = 1024;
 /// Maximum number of changed entries that are made durable one by one, instead of with their whole tree.
 pub const SYNCED_ALONE_MAX: usize = 256;
-/// Number of files that are synced concurrently, so that they share a commit of the file system's journal.
-const BATCH_FILES: usize = 32;
+/// Number of files that are synced concurrently, so that they share a commit of the file system's journal. As many
+/// more wait in a queue, each with a descriptor.
+const THREADS_MAX: usize = 32;
 /// The first Linux release whose `syncfs` reports write errors.
 const REPORTS_ERRORS_SINCE: (u32, u32) = (5, 8);
 /// The file systems whose `syncfs` does not report the errors of the storage below them.
@@ -33,12 +36,12 @@ const STACKED: [FsType; 2] = [FsType::Fuse, FsType::Overlay];
 /// # Errors
 /// A write to the disk failed.
 pub fn sync_tree(root: &Path, opened: &File) -> io::Result<()> {
-    if is_small(root) && sync_each(root)? {
+    if is_small(root) && sync_each(root, sync)? {
         return sync(opened);
     }
     syncfs(opened)?;
     if !reports_errors(opened) {
-        sync_each(root)?;
+        sync_each(root, sync)?;
         sync(opened)?;
     }
     Ok(())
@@ -53,42 +56,42 @@ fn is_small(root: &Path) -> bool {
     walked.is_ok() && entries <= SMALL_ENTRIES_MAX
 }
 
-/// Syncs each file and directory below `root`. Returns false if some of them could not be opened.
-fn sync_each(root: &Path) -> io::Result<bool> {
-    let mut batch = Vec::new();
-    let mut is_complete = true;
-    let mut synced = Ok(());
-    let walked = walk(root, &mut |found| {
-        if matches!(found.kind(), FileType::RegularFile | FileType::Directory) {
+/// Applies `sync` to each file and directory below `root`. Returns false if some of them could not be opened.
+///
+/// The threads are reused, because starting one takes longer than the sync of a file that is durable already.
+fn sync_each(root: &Path, sync: impl Fn(&File) -> io::Result<()> + Sync) -> io::Result<bool> {
+    let failure = OnceLock::new();
+    let sync = |file: File| {
+        if let Err(error) = sync(&file) {
+            failure.get_or_init(|| error);
+        }
+    };
+    let (sender, receiver) = sync_channel(THREADS_MAX);
+    let receiver = Mutex::new(receiver);
+    let sync_received = || iter::from_fn(|| receiver.lock().ok()?.recv().ok()).for_each(sync);
+    let is_complete = thread::scope(|scope| {
+        let mut threads = 0;
+        let mut is_complete = true;
+        let walked = walk(root, &mut |found| {
+            if !matches!(found.kind(), FileType::RegularFile | FileType::Directory) {
+                return ControlFlow::Continue(());
+            }
+            if threads < THREADS_MAX && thread::Builder::new().spawn_scoped(scope, sync_received).is_ok() {
+                threads += 1;
+            }
             match found.open() {
-                Ok(file) => batch.push(file),
+                // The process has reached its limit of threads.
+                Ok(file) if threads == 0 => sync(file),
+                Ok(file) => is_complete &= sender.send(file).is_ok(),
                 Err(error) => is_complete &= error.kind() == ErrorKind::NotFound,
             }
-        }
-        if batch.len() == BATCH_FILES {
-            synced = sync_concurrently(&batch);
-            batch.clear();
-        }
-        if synced.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if failure.get().is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        // The threads end once the queue is closed and empty.
+        drop(sender);
+        is_complete && walked.is_ok()
     });
-    synced?;
-    sync_concurrently(&batch)?;
-    Ok(is_complete && walked.is_ok())
-}
-
-fn sync_concurrently(files: &[File]) -> io::Result<()> {
-    thread::scope(|scope| {
-        let mut threads = Vec::new();
-        for file in files {
-            match thread::Builder::new().spawn_scoped(scope, move || sync(file)) {
-                Ok(thread) => threads.push(thread),
-                // The process has reached its limit of threads.
-                Err(_) => sync(file)?,
-            }
-        }
-        let panicked = |_| Err(io::Error::other("a thread that syncs files failed"));
-        threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(panicked))
-    })
+    failure.into_inner().map_or(Ok(is_complete), Err)
 }
 
 fn sync(file: &File) -> io::Result<()> {
@@ -114,7 +117,45 @@ fn version_of(release: &str) -> Option<(u32, u32)> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+    use std::fs;
+
     use super::*;
+
+    /// Returns a directory with more files than the threads and their queue take. Each has its number as its size.
+    fn many_files() -> (tempfile::TempDir, u64) {
+        let root = tempfile::tempdir().unwrap();
+        let count = 4 * THREADS_MAX;
+        (0..count).for_each(|size| fs::write(root.path().join(format!("{size:03}")), vec![0; size]).unwrap());
+        (root, count as u64)
+    }
+
+    #[test]
+    fn each_file_is_synced_once_by_a_bounded_number_of_threads() {
+        let (root, count) = many_files();
+        let synced = Mutex::new(Vec::new());
+        let record = |file: &File| {
+            synced.lock().unwrap().push((file.metadata()?.len(), thread::current().id()));
+            Ok(())
+        };
+        assert!(sync_each(root.path(), record).unwrap());
+        let (mut sizes, threads): (Vec<u64>, HashSet<_>) = synced.into_inner().unwrap().into_iter().unzip();
+        sizes.sort_unstable();
+        assert_eq!(sizes, Vec::from_iter(0..count));
+        assert!(threads.len() <= THREADS_MAX);
+    }
+
+    #[test]
+    fn error_of_the_first_or_the_last_file_fails_the_tree() {
+        let (root, count) = many_files();
+        for failing in [0, count - 1] {
+            let sync = |file: &File| match file.metadata()?.len() {
+                size if size == failing => Err(ErrorKind::StorageFull.into()),
+                _ => Ok(()),
+            };
+            assert_eq!(sync_each(root.path(), sync).unwrap_err().kind(), ErrorKind::StorageFull);
+        }
+    }
 
     #[test]
     fn kernel_release_is_parsed_with_any_suffix() {
