@@ -100,8 +100,8 @@ pub struct RunArgs {
     /// time.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = grace)]
     pub grace: Duration,
-    /// Number of consecutive restarts of a failing command before the agent releases the lease. An agent that goes back
-    /// adds one for each further pinned version within --fall-back.
+    /// Number of consecutive restarts of a failing command before the agent releases the lease. If N is at least 4, an
+    /// agent that goes back adds one for each further version that an agent has pinned within --fall-back.
     #[arg(long, allow_negative_numbers = true, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(..=i64::from(RESTARTS_MAX)))]
     pub(crate) restarts: u32,
     /// Exit with this code after the last restart, instead of with the command's. A service manager can then distinguish
