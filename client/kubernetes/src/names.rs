@@ -15,7 +15,8 @@ pub(super) const REPLACES_ANNOTATION: &str = "csi.cairn.internal/replaces";
 pub(super) const OFFLINE_ANNOTATION: &str = "csi.cairn.internal/offline";
 /// Annotation of a PersistentVolume that a pod has used, and that must therefore never start empty again.
 pub(super) const USED_ANNOTATION: &str = "csi.cairn.internal/used";
-/// Annotation of a moved PersistentVolume with the uid of the last claim whose name the bucket has recorded, if any.
+/// Annotation of a moved PersistentVolume with the uid of the last claim whose name the bucket has recorded. It is
+/// empty while the bucket has not confirmed a later claim.
 pub(super) const RECORDED_ANNOTATION: &str = "csi.cairn.internal/recorded";
 /// Annotation of a volume that names its creator.
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";

@@ -270,6 +270,11 @@ impl Volume {
         }
     }
 
+    /// Returns whether a claim has got the volume's data, and the bucket has not confirmed its name.
+    pub(super) fn has_begun_move(&self) -> bool {
+        self.metadata.annotation(RECORDED_ANNOTATION) == Some("")
+    }
+
     pub(super) fn bound_claim(&self) -> Option<&ObjectRef> {
         self.spec.claim_ref.as_ref().filter(|_| self.status.phase == "Bound")
     }

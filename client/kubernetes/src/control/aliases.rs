@@ -115,8 +115,8 @@ async fn missed_move<'a>(
 async fn record(context: &Context<'_>, volume: &Volume, request: &SetAlias) -> Result<bool, Report> {
     let annotate = |uid: &str| context.api.annotate(volume, json!({ RECORDED_ANNOTATION: uid }));
     let claim = unrecorded_claim(volume);
-    // Without the annotation, a move back to the first claim would pass for no move. The next pass continues.
-    if claim.is_some() && volume.metadata.annotation(RECORDED_ANNOTATION).is_none() {
+    // Without this step, a move back to the first claim would pass for no move. The next pass continues.
+    if claim.is_some() && !volume.has_begun_move() {
         annotate("").await?;
         return Ok(false);
     }

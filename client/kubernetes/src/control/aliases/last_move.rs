@@ -17,7 +17,8 @@ pub(super) struct LastMove<'a> {
     alias: String,
     /// The name of the PersistentVolume.
     volume: &'a str,
-    released: Option<SystemTime>,
+    /// The last time at which the data is known to have been this volume's.
+    held_at: Option<SystemTime>,
 }
 
 impl<'a> LastMove<'a> {
@@ -31,12 +32,14 @@ impl<'a> LastMove<'a> {
                 other.released_claim().is_none() || other.status.phase_since() > volume.status.phase_since();
             other.segment() == volume.segment() && other.is_followed_by_backup() && is_later
         };
+        // A volume that was bound beside its successor has begun no move, because its claim has only waited.
+        let held_at = if volume.has_begun_move() { volume.status.phase_since() } else { volume.metadata.created() };
         (!volume.is_recorded_for(claim) && !all.iter().any(is_successor)).then_some(Self {
             name,
             claim,
             alias,
             volume: &volume.metadata.name,
-            released: volume.status.phase_since(),
+            held_at,
         })
     }
 
@@ -44,13 +47,12 @@ impl<'a> LastMove<'a> {
     /// is whether its last alias resolves to it.
     pub(super) fn is_missing_from(&self, LastAlias { alias, labels }: &LastAlias, leads_here: bool) -> bool {
         let is_own = labels.get(VOLUME_LABEL).is_some_and(|writer| writer == self.volume);
-        if alias.as_str() == self.alias {
-            return is_own && !leads_here;
-        }
-        // A volume that was bound after this one's release has continued the data, and has been deleted since.
         let since = labels.get(SINCE_LABEL).and_then(|since| humantime::parse_rfc3339(since).ok());
-        let is_later = since.zip(self.released).is_some_and(|(since, released)| since >= released);
-        is_own || !is_later
+        let is_later = since.zip(self.held_at).is_some_and(|(since, held_at)| since >= held_at);
+        // Such a volume has continued the data, and has been deleted since.
+        let is_of_successor = is_later && !is_own;
+        let is_whole = alias.as_str() == self.alias && leads_here;
+        !is_whole && !is_of_successor
     }
 }
 
@@ -65,7 +67,7 @@ mod tests {
     fn volume(namespace: &str, phase: &str, second: u8, recorded: Option<&str>) -> Volume {
         let annotations = recorded.map_or(json!({}), |uid| json!({ RECORDED_ANNOTATION: uid }));
         let object = json!({
-            "metadata": { "name": "own", "annotations": annotations },
+            "metadata": { "name": "own", "creationTimestamp": "2027-01-01T00:00:02Z", "annotations": annotations },
             "spec": {
                 "csi": { "driver": DRIVER, "volumeHandle": "kubernetes/shop/db", "volumeAttributes": { "restore": "auto" } },
                 "claimRef": { "namespace": namespace, "name": "db", "uid": "last" },
@@ -95,13 +97,23 @@ mod tests {
         }
     }
 
+    /// Returns the alias of a claim in `namespace`, from a volume that was bound in a given second.
+    fn alias(namespace: &str, writer: Option<(&str, u8)>) -> LastAlias {
+        let labels = writer.map(|(name, second)| {
+            [(VOLUME_LABEL.into(), name.into()), (SINCE_LABEL.into(), format!("2027-01-01T00:00:0{second}Z"))]
+        });
+        let alias = format!("kubernetes/{namespace}/db").parse().unwrap();
+        LastAlias { alias, labels: labels.into_iter().flatten().collect() }
+    }
+
     #[test]
     fn move_is_missed_if_the_alias_is_earlier_or_half_written() {
-        // The volume was released in second 5.
         let [own, predecessor, successor] = [("own", 3), ("predecessor", 1), ("successor", 5)].map(Some);
-        for (last_claim, alias, writer, leads_here, expected) in [
+        for (last_claim, recorded, writer, leads_here, expected) in [
             ("store", "store", own, true, false),
             ("store", "store", own, false, true),
+            ("store", "store", predecessor, true, false),
+            ("store", "store", predecessor, false, true),
             ("store", "store", successor, false, false),
             ("store", "shop", None, true, true),
             ("store", "shop", predecessor, true, true),
@@ -114,15 +126,22 @@ mod tests {
             ("shop", "shop", own, true, false),
         ] {
             let volume = volume(last_claim, "Released", 5, Some(""));
-            let labels = writer.map(|(name, second)| {
-                [(VOLUME_LABEL.into(), name.into()), (SINCE_LABEL.into(), format!("2027-01-01T00:00:0{second}Z"))]
-            });
-            let recorded = LastAlias {
-                alias: format!("kubernetes/{alias}/db").parse().unwrap(),
-                labels: labels.into_iter().flatten().collect(),
-            };
-            let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&recorded, leads_here);
-            assert_eq!(is_missed, expected, "{last_claim} {alias} {writer:?} {leads_here}");
+            let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&alias(recorded, writer), leads_here);
+            assert_eq!(is_missed, expected, "{last_claim} {recorded} {writer:?} {leads_here}");
+        }
+    }
+
+    #[test]
+    fn volume_that_was_bound_again_overtakes_its_successor_only_if_it_got_the_data() {
+        for (annotation, writer, expected) in [
+            (None, ("successor", 3), false),
+            (Some("earlier"), ("successor", 3), false),
+            (Some(""), ("successor", 3), true),
+            (None, ("predecessor", 1), true),
+        ] {
+            let volume = volume("twin", "Released", 5, annotation);
+            let is_missed = LastMove::of(&volume, &[]).unwrap().is_missing_from(&alias("shop", Some(writer)), true);
+            assert_eq!(is_missed, expected, "{annotation:?} {writer:?}");
         }
     }
 }
