@@ -52,8 +52,9 @@ case_postgres_loses_its_cluster() {
     # Its class is missing, so this clone stays unbound until the end.
     clone_claim late late plain
     late_since=$(now)
-    start_bucket
+    # The bucket serves reads before `start_bucket` returns, so the database may start meanwhile.
     began=$(now)
+    start_bucket
     start_clients cuts
     cat "$bucket/cuts.ledger" >> "$state/cuts.ledger"
     DATABASES=(cuts)
