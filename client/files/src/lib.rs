@@ -12,7 +12,8 @@
 //!
 //! **Writing**, from the top layer down
 //! - `atomic_file`: creates a file or a directory beside its destination, and then renames it;
-//! - [`replaced`]: keeps the content that it replaces;
+//! - [`replaced`]: keeps the content that it replaces; [`excluded`]: carries the entries that no version has over to the
+//!   new content;
 //! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete;
 //! - `sibling`: the names of such markers and copies; `write_behind`: keeps the disk's queue short.
 //!
@@ -21,6 +22,7 @@
 pub mod abandonable;
 pub mod atomic_file;
 pub mod blocking;
+pub mod excluded;
 pub mod fcntl;
 pub mod given;
 pub mod page_hashes;

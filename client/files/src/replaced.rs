@@ -35,7 +35,7 @@ use crate::{folder_of, rename_new, sqlite};
 
 pub use crate::{sync_folder_of, taken};
 pub use previous::Replaced;
-pub(crate) use relocate::relocate;
+pub(crate) use relocate::{copy_metadata, path_through, relocate};
 
 /// File name suffix of a copy.
 const REPLACED: &str = ".replaced";
@@ -67,12 +67,20 @@ pub fn put_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
 /// # Errors
 /// As for [`put_aside`].
 pub fn keep_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
-    move_aside(path, |path| {
-        let free = free_name(path)?;
-        // Create the marker first, so that the copy is never unprotected.
-        File::create_new(protection(&free))?.sync_all()?;
-        Ok(free)
-    })
+    move_aside(path, protected_name)
+}
+
+/// Durably turns the directory `from` into a protected copy of `path`, and returns its name.
+pub(crate) fn keep_as_copy(from: &Path, path: &Path) -> io::Result<PathBuf> {
+    let aside = protected_name(path)?;
+    move_all(from, &aside, &[]).map(|()| aside)
+}
+
+/// Returns a free name for a copy of `path`. Its marker is created first, so that the copy is never unprotected.
+fn protected_name(path: &Path) -> io::Result<PathBuf> {
+    let free = free_name(path)?;
+    File::create_new(protection(&free))?.sync_all()?;
+    Ok(free)
 }
 
 /// Removes unprotected copies of `path`, oldest first, until its file system has `bytes` free. Removes nothing if

@@ -75,7 +75,7 @@ pub use warnings::Warnings;
 /// Maximum number of entries in a directory whose changes are detected, such as an agent's state.
 pub const ENTRIES_MAX: usize = 1_000_000;
 /// Maximum nesting depth of directories. Each level needs an open descriptor.
-const DEPTH_MAX: usize = 256;
+pub(crate) const DEPTH_MAX: usize = 256;
 /// Maximum length of a path or link target in a stream, in bytes.
 const PATH_BYTES_MAX: u64 = 1 << 16;
 /// Maximum size of an entry's pax records, in bytes.

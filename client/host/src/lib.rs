@@ -8,7 +8,7 @@
 //! - `application`: its `workload`, the processes that use the state, and the user's commands in `hook` and `notify`;
 //! - `disruptions`: finds out whether it serves; `findings`: the facts that only an engine or systemd knows;
 //! - `state`: the state path; `mark_file`: writes its mark; `anchor`: notices that the path leads elsewhere;
-//! - `capture`: reads the state into `staging`;
+//! - `capture`: reads the state into `staging`; `carrier`: keeps its excluded entries when it is replaced;
 //! - `volatile`: marks a state whose fsyncs have not reached its disk; `damage`: the write errors of that disk;
 //! - `local_node`: the local node; `startup`: waits for it; `hang`: notices that its disk hangs;
 //!   `nested`: protects the state of another agent; `peers`: the other nodes of this cluster and of a former one;
@@ -23,6 +23,7 @@ pub mod application;
 pub mod args;
 pub mod bucket;
 mod capture;
+mod carrier;
 mod damage;
 mod disruptions;
 pub mod findings;

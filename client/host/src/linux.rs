@@ -35,6 +35,7 @@ use super::capture::StateReader;
 use super::capture::cutter::CaptureSetup;
 use super::capture::log_thread::LogThread;
 use super::capture::method::{self, CaptureMethod, Context};
+use super::carrier::Carrier;
 use super::damage::Damage;
 use super::disruptions::Disruptions;
 use super::findings::InstallationWatch;
@@ -73,7 +74,7 @@ async fn mark_copy<W: Workload>(host: &LinuxHost<'_, W>) {
     // namespace. The comparison comes last, so that it notices any write that `print` includes.
     if let Some((segment, epoch)) = host.seen.get()
         && let Some(print) = host.state.look().await.filter(|print| print.content != 0)
-        && host.replaced.is_unchanged(host.state.path())
+        && host.replaced.is_unchanged(host.state.path(), host.state.selection())
     {
         mark.left = Some(Left { segment, epoch, content: print.content, is_bare: host.is_bare() });
     }
@@ -138,6 +139,7 @@ pub async fn run_agent(
     );
     status.add_moved_aside(replaced::copies(state.path()));
     let Application { workload, hooks, owner, installation, .. } = application;
+    let replaced = Replaced::default();
     let host = LinuxHost {
         installation,
         disruptions: Disruptions::new(&workload),
@@ -155,7 +157,8 @@ pub async fn run_agent(
         is_standby: config.settings.standby,
         phase: Cell::default(),
         seen: Cell::default(),
-        replaced: Replaced::default(),
+        carrier: Carrier::new(&state, &replaced),
+        replaced,
         home,
         state,
         notes,
@@ -175,6 +178,8 @@ pub async fn run_agent(
     }
     // A patch that ended with this process would leave the path torn.
     host.context.output.until_idle().await;
+    // A load that was cancelled has left the excluded entries waiting.
+    host.carrier.end_load();
     mark_copy(&host).await;
     match exit {
         Exit::Done => Ok(End::Done),
@@ -192,6 +197,7 @@ struct LinuxHost<'a, W> {
     state: StatePath,
     /// The content that the last load wrote to the path.
     replaced: Replaced,
+    carrier: Carrier,
     owner: Owner,
     context: Arc<Context>,
     method: Arc<dyn CaptureMethod>,

@@ -117,7 +117,7 @@ impl StatePath {
     }
 
     /// Limits the state to the selected entries, if it is a directory.
-    pub(crate) fn selecting(self, selection: Selection) -> Self {
+    pub fn selecting(self, selection: Selection) -> Self {
         Self { selection, ..self }
     }
 
@@ -195,7 +195,7 @@ impl StatePath {
             });
             walked.ok().map(|()| entries)
         };
-        let excluding = Selection { dereference: false, ..self.selection.clone() };
+        let excluding = self.selection.without_links();
         !excluding.is_default() && count(&excluding).is_none_or(|saved| Some(saved) != count(&Selection::default()))
     }
 
@@ -229,8 +229,8 @@ impl StatePath {
 
     /// Returns whether the state is a loaded directory that has not changed since.
     pub async fn is_as_loaded(&self) -> bool {
-        let path = self.path.clone();
-        tokio::task::spawn_blocking(move || tree::is_as_loaded(&path)).await.unwrap_or(false)
+        let Self { path, selection, .. } = self.clone();
+        tokio::task::spawn_blocking(move || tree::is_as_loaded(&path, &selection)).await.unwrap_or(false)
     }
 
     /// Computes the state's fingerprint on a blocking thread. Returns `None` if the state does not exist.

@@ -113,7 +113,8 @@ async fn serve(globals: &Globals, args: &AgentArgs, plugin: &Plugin) -> Result<u
     if spec.parameters.has_mount || args.mode == Mode::Discard {
         pods.fence_and_wait().map_err(Report::io("cannot stop the volume's pods"))?;
     }
-    let state = StatePath::open(&dir.data())?;
+    let selection = spec.parameters.selection().map_err(Report::internal)?;
+    let state = StatePath::open(&dir.data())?.selecting(selection);
     if args.mode == Mode::Discard {
         return discard(&globals.client(), &dir, &spec.name).await.map(|()| 0);
     }

@@ -18,7 +18,7 @@ use nix::mount::MsFlags;
 pub(crate) const CREATE: &str = "create";
 pub(crate) const RESTORE: &str = "restore";
 const KNOWN: &str = "every, replicas, keep, keepWithin, keepHourly, keepDaily, keepDeleted, lease, capture, sync, \
-                     restore, enforceSize and pauseMax";
+                     restore, enforceSize, exclude and pauseMax";
 /// Shortest lease. The fence needs a tenth of it, and an election half.
 const LEASE_MIN: Duration = Duration::from_secs(5);
 
@@ -79,6 +79,10 @@ fn set(parameters: &mut Parameters, key: &str, value: &str) -> Result<(), String
         "capture" => parameters.has_mount = is_first(value, ["mount", "pause"])?,
         "sync" => parameters.is_synced = is_first(value, ["true", "false"])?,
         "enforceSize" => parameters.enforces_size = is_first(value, ["true", "false"])?,
+        "exclude" => {
+            parameters.exclude = value.split(',').map(|pattern| pattern.trim().into()).collect();
+            parameters.selection()?;
+        }
         RESTORE => {
             parameters.restore =
                 Some(if is_first(value, ["auto", "confirm"])? { Restore::Auto } else { Restore::Confirm })
@@ -113,6 +117,7 @@ mod tests {
         let all = parsed("every=never replicas=1 keep=9 keepDaily=7 lease=1m sync=true create=true").unwrap();
         assert_eq!((all.every, all.replicas, all.keep, all.retention.daily), (None, Some(1), Some(9), 7));
         assert!(all.lease.as_secs() == 60 && all.is_synced && all.has_mount && all.may_create);
+        assert_eq!(parsed("exclude=*.log,cache/").unwrap().exclude, ["*.log", "cache/"]);
     }
 
     #[test]
@@ -124,6 +129,7 @@ mod tests {
             ("keep=0", "from 1 to 1024"),
             ("lease=1s", "from 5s to 1h"),
             ("capture=closed", "\"mount\" or \"pause\""),
+            ("exclude=cache/,../other", "a path inside the directory"),
             ("sync=yes", "\"true\" or \"false\""),
             ("sync=true capture=pause", "omit capture"),
             ("enforceSize=true capture=pause", "enforceSize implies"),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{files_of, remove_copy};
 use crate::sqlite::{INDEX, with_end};
-use crate::tree::Fingerprint;
+use crate::tree::{Fingerprint, Selection};
 
 /// Records where the previous content of an output was kept. Clones share the record.
 #[derive(Clone, Debug, Default)]
@@ -26,9 +26,10 @@ impl Replaced {
         self.set_written(Fingerprint::of(path).ok());
     }
 
-    /// Returns whether the directory at `path` is still as the last load has written it.
-    pub fn is_unchanged(&self, path: &Path) -> bool {
-        self.written().is_some_and(|written| Fingerprint::of(path).is_ok_and(|now| now == written))
+    /// Returns whether the directory at `path` is still as the last load has written it, apart from further entries that
+    /// `selection` excludes.
+    pub fn is_unchanged(&self, path: &Path, selection: &Selection) -> bool {
+        self.written().is_some_and(|written| written.describes(path, selection))
     }
 
     /// Takes the path at which the previous content was kept. Returns `None` if there was no content worth keeping,

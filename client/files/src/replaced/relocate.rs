@@ -25,7 +25,7 @@ const DEPTH_MAX: u32 = 256;
 /// The kernel's limit on an extended attribute and on the list of their names, in bytes.
 const ATTRIBUTE_BYTES_MAX: usize = 1 << 16;
 
-/// Moves `from` to the unused name `to` in the same directory.
+/// Moves `from` to the unused name `to` on the same file system.
 ///
 /// If the process is killed, the content is complete under one of the names. A part of it may then remain at `from`,
 /// which is marked as torn.
@@ -52,7 +52,7 @@ pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Returns a path to an open directory that stays valid if another user replaces the directory by a link.
-fn path_through(folder: &File) -> PathBuf {
+pub(crate) fn path_through(folder: &File) -> PathBuf {
     descriptor_path(folder).join(".")
 }
 
@@ -101,7 +101,7 @@ fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Copies the time, owner, extended attributes and mode, as far as this user may set them.
-fn copy_metadata(from: &Path, to: &Path, about: &Metadata) {
+pub(crate) fn copy_metadata(from: &Path, to: &Path, about: &Metadata) {
     let _ = File::open(to).and_then(|file| file.set_modified(about.modified()?));
     let _ = lchown(to, None, Some(about.gid()));
     let is_same_owner = lchown(to, Some(about.uid()), None).is_ok();

@@ -13,7 +13,8 @@ use rustix::fs::{FileType, Stat, XattrFlags, fsetxattr, lgetxattr};
 
 use super::ENTRIES_MAX;
 use super::extended::read_values;
-use super::walk::{Found, walk};
+use super::selection::Selection;
+use super::walk::{Found, walk_selected};
 
 /// Name of the extended attribute.
 const ATTRIBUTE: &str = "user.cairn.loaded";
@@ -26,12 +27,22 @@ pub struct Fingerprint([u8; 32]);
 impl Fingerprint {
     /// Computes the fingerprint of a directory tree. Never follows links.
     pub(crate) fn of(root: &Path) -> io::Result<Self> {
+        Self::of_selected(root, &Selection::default())
+    }
+
+    /// Returns whether a directory has this fingerprint, with or without the entries that `selection` excludes.
+    pub(crate) fn describes(self, root: &Path, selection: &Selection) -> bool {
+        let matches = |selection: &Selection| Self::of_selected(root, selection).is_ok_and(|now| now == self);
+        !selection.exclude.is_empty() && matches(&selection.without_links()) || matches(&Selection::default())
+    }
+
+    fn of_selected(root: &Path, selection: &Selection) -> io::Result<Self> {
         if !fs::symlink_metadata(root)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
         let mut hasher = blake3::Hasher::new();
         let mut count = 0_usize;
-        let walked = walk(root, &mut |found| {
+        let walked = walk_selected(root, selection, &mut |found| {
             add(&mut hasher, found);
             count += 1;
             if count > ENTRIES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -61,10 +72,10 @@ impl Fingerprint {
     }
 }
 
-/// Returns whether a directory was loaded, and has not been modified since. Returns false on a file system without
-/// extended attributes.
-pub fn is_as_loaded(folder: &Path) -> bool {
-    Fingerprint::stored(folder).is_some_and(|stored| Fingerprint::of(folder).is_ok_and(|now| now == stored))
+/// Returns whether a directory was loaded, and has since gained at most entries that `selection` excludes. Returns
+/// false on a file system without extended attributes.
+pub fn is_as_loaded(folder: &Path, selection: &Selection) -> bool {
+    Fingerprint::stored(folder).is_some_and(|stored| stored.describes(folder, selection))
 }
 
 #[allow(clippy::unnecessary_cast, reason = "the field types differ between architectures")]

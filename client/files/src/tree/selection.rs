@@ -25,6 +25,11 @@ impl Selection {
         *self == Self::default()
     }
 
+    /// Returns the same exclusions, with links stored as links.
+    pub fn without_links(&self) -> Self {
+        Self { dereference: false, ..self.clone() }
+    }
+
     /// Returns whether a file at this relative path is saved.
     pub fn includes_file(&self, path: &Path) -> bool {
         let mut entries = path.ancestors().filter(|entry| entry.file_name().is_some());
@@ -32,7 +37,7 @@ impl Selection {
     }
 
     /// Returns whether a pattern matches the entry itself. `path` is relative to the root.
-    pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
+    pub(crate) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
         self.exclude.iter().any(|pattern| pattern.matches(path, is_folder))
     }
 }

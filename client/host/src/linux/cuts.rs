@@ -113,6 +113,9 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
 impl<W: Workload> StateMount for LinuxHost<'_, W> {
     async fn mount(&self) -> Result<(), Fault> {
         self.state.check_uncovered()?;
+        if !self.method.is_attached() {
+            self.status.add_moved_aside(self.carrier.begin_run()?);
+        }
         self.method.attach().await?;
         self.damage.check()?;
         Ok(self.volatile.set(self.method.fsyncs().is_some())?)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_client_agent::host::StateFiles;
 use cairn_client_agent::machine::{Mark, Print, Topic};
+use cairn_client_files::blocking::blocking;
 use cairn_client_files::replaced;
 use cairn_client_files::tree::open_root;
 use cairn_client_protocol::api::Loaded;
@@ -90,13 +91,21 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         let path = self.state.path();
         self.workload.vacate()?;
         check_replaceable(path)?;
-        let aside =
-            if is_foreign || W::KEEPS_REPLACED { replaced::keep_aside(path) } else { replaced::put_aside(path) }?;
+        let aside = match self.carrier.take_out()? {
+            None if is_foreign || W::KEEPS_REPLACED => replaced::keep_aside(path)?,
+            None => replaced::put_aside(path)?,
+            kept => kept,
+        };
         self.status.add_moved_aside(aside.clone());
         Ok(aside)
     }
 
     fn give_up_saved(&self) -> Result<(), Fault> {
+        if !self.state.selection().exclude.is_empty() {
+            self.workload.vacate()?;
+            check_replaceable(self.state.path())?;
+            self.status.add_moved_aside(self.carrier.take_out()?);
+        }
         Ok(self.state.give_up_saved(&self.replaced)?)
     }
 
@@ -122,18 +131,22 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
             // A directory that is still as it was loaded has no other agent's lock in it.
             if !self.context.output.has_version() {
                 let path = self.state.path().to_owned();
-                tokio::task::spawn_blocking(move || check_replaceable(&path)).await.unwrap_or(Ok(()))?;
+                blocking(move || check_replaceable(&path)).await??;
             }
             self.context.reader.end_series().await;
+            let carrier = self.carrier.clone();
+            self.status.add_moved_aside(blocking(move || carrier.take_out()).await??);
         }
-        let loaded = client
-            .clone()
-            .loading_as(self.owner)
-            .load_in_place(options, &self.replaced, &self.context.output)
-            .await?;
+        let client = client.clone().loading_as(self.owner);
+        let loaded = client.load_in_place(options, &self.replaced, &self.context.output).await;
         if is_to_path {
-            self.set_durable();
+            let carrier = self.carrier.clone();
+            blocking(move || carrier.end_load()).await?;
         }
-        Ok(loaded)
+        loaded.inspect(|_| {
+            if is_to_path {
+                self.set_durable();
+            }
+        })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_client_agent::driver::{AgentConfig, SaveTerms};
 use cairn_client_agent::machine::{Capture, Settings};
+use cairn_client_files::tree::Selection;
 use cairn_store::name::Name;
 use cairn_store::segment::KEEP_DEFAULT;
 use cairn_store::steering::Retention;
@@ -46,6 +47,9 @@ pub(crate) struct Parameters {
     pub(crate) keep_deleted: Option<Duration>,
     /// `None`: a new claim starts empty, even if an earlier one had its name.
     pub(crate) restore: Option<Restore>,
+    /// Patterns of the entries that are not saved.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) exclude: Vec<String>,
 }
 
 /// The way in which a claim takes over a backup that another cluster has written.
@@ -55,6 +59,14 @@ pub(crate) enum Restore {
     Auto,
     /// Only after an operator has adopted it.
     Confirm,
+}
+
+impl Parameters {
+    /// Returns the entries that are saved, or the reason why a pattern is wrong.
+    pub(crate) fn selection(&self) -> Result<Selection, String> {
+        let exclude = self.exclude.iter().map(|pattern| pattern.parse()).collect::<Result<_, _>>()?;
+        Ok(Selection { exclude, dereference: false })
+    }
 }
 
 impl Default for Parameters {
@@ -72,6 +84,7 @@ impl Default for Parameters {
             may_create: false,
             keep_deleted: None,
             restore: None,
+            exclude: Vec::new(),
         }
     }
 }

@@ -273,11 +273,11 @@ fn fingerprint_covers_attributes_but_not_sockets() {
     fs::write(&file, "").unwrap();
     Fingerprint::record(dir.path(), &File::open(dir.path()).unwrap().into()).unwrap();
     std::os::unix::net::UnixListener::bind(dir.path().join("socket")).unwrap();
-    assert!(is_as_loaded(dir.path()));
+    assert!(is_as_loaded(dir.path(), &Selection::default()));
     let assert_noticed = |change: &dyn Fn()| {
         let before = Fingerprint::of(dir.path()).unwrap();
         change();
-        assert!(Fingerprint::of(dir.path()).unwrap() != before && !is_as_loaded(dir.path()));
+        assert!(Fingerprint::of(dir.path()).unwrap() != before && !is_as_loaded(dir.path(), &Selection::default()));
     };
     assert_noticed(&|| fs::set_permissions(&file, fs::Permissions::from_mode(0o700)).unwrap());
     assert_noticed(&|| set(&file, "user.a", b"y"));
