@@ -10,7 +10,8 @@
 //!
 //! - [`child`]: the agent's handle to the command; [`link`]: its connection to the guard; [`pauser`]: its handle for pauses;
 //! - [`process`]: the guard itself; [`args`]: its arguments; [`messages`]: the protocol between the two;
-//! - [`descendants`]: finds and kills the command's descendants; [`lock`]: allows one agent and one guard for each name;
+//! - [`descendants`]: finds and kills the command's descendants; [`orphans`]: reaps the other processes that an agent adopts;
+//! - [`lock`]: allows one agent and one guard for each name;
 //! - [`ward`]: executes the command; [`address`]: an IP address that follows it;
 //! - [`enclosure`]: fences containers, units and pods, with a [`gate`] and a [`cgroup`]; [`slice`](mod@slice): that of the first two.
 
@@ -24,6 +25,7 @@ pub mod gate;
 pub mod link;
 pub mod lock;
 pub mod messages;
+pub mod orphans;
 pub mod pauser;
 pub mod process;
 pub mod slice;

@@ -53,9 +53,9 @@ use std::sync::Arc;
 use cairn_client_agent::driver::{AgentConfig, SaveTerms};
 use cairn_client_agent::machine::Settings;
 use cairn_client_guard::child::Program;
-use cairn_client_guard::descendants;
 use cairn_client_guard::lock::Lock;
 use cairn_client_guard::slice::Slice;
+use cairn_client_guard::{descendants, orphans};
 use cairn_client_mount as mount;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
@@ -174,7 +174,10 @@ pub fn run(
             installation: Some(installation),
         };
         let Some(store) = args.bucket.store() else {
-            return run_in_cluster(globals, &config, &application, &state, &mut signals).await;
+            return tokio::select! {
+                ended = run_in_cluster(globals, &config, &application, &state, &mut signals) => ended,
+                never = orphans::keep_reaping() => never,
+            };
         };
         let notes = Notes::new(config.name.clone(), globals.output);
         let bucket = Session::start(&store, &args.bucket, &config, &state, notes).await?;
@@ -182,6 +185,7 @@ pub fn run(
         tokio::select! {
             ended = run_with_bucket(globals, &config, &application, (&bucket, &state), &mut signals) => ended,
             never = bucket.node.keep_running() => never,
+            never = orphans::keep_reaping() => never,
         }
     })
 }
