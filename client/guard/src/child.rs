@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cairn_client_agent::host::{GuardMessage, GuardedCommand};
 use cairn_client_agent::machine::Ended;
 use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
-use cairn_client_protocol::lease::Term;
+use cairn_client_protocol::lease::{Moment, Term};
 use cairn_store::proc::{OWN_PROGRAM, Process};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
@@ -22,6 +23,9 @@ use crate::address::Address;
 use crate::process::{MOUNT_EXIT_MAX, kill_all};
 use crate::slice::Slice;
 
+/// The term of a command that needs no lease: a century.
+const ENDLESS: Duration = Duration::from_hours(100 * 365 * 24);
+
 /// The application's command line.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
@@ -35,6 +39,8 @@ pub struct Program {
     pub mount: Option<PathBuf>,
     /// Whether the guard freezes the command when the lease runs out, instead of stopping it.
     pub freezes: bool,
+    /// Whether no other machine relies on the lease.
+    pub is_alone: bool,
     /// Whether its directory is always saved as an image.
     pub needs_images: bool,
     /// The command's user. `None`: the agent's.
@@ -100,6 +106,9 @@ impl GuardedChild {
         if let Some(slice) = &program.slice {
             guard.env("CAIRN_CGROUP", slice.cgroup().path).env("CAIRN_GATE", slice.gate_file());
         }
+        // An address and a slice can outlive the guard, and then expire with the term.
+        let needs_lease = !program.is_alone || !program.addresses.is_empty() || program.slice.is_some();
+        let terms = if needs_lease { terms } else { watch::channel(Term::new(Moment::now(), ENDLESS)).1 };
         let link = GuardLink::start(guard, Processes(program.slice.clone()), terms, pauser).await?;
         Ok(Self {
             link,

@@ -69,9 +69,13 @@ pub struct RunArgs {
     /// default is 60s.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
     pub lease: Duration,
-    /// Action on the command if the lease cannot be renewed in time.
+    /// Action on the command if the lease cannot be renewed in time. With --to and without --standby, the command runs on
+    /// unless this flag is given.
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = OnOutage::Stop)]
     pub(crate) on_outage: OnOutage,
+    /// Whether the lease fences no other machine, and the user has not asked to enforce it.
+    #[arg(skip)]
+    pub(crate) is_alone: bool,
     /// While another node holds the lease, keep the newest version on this node. Take over when the lease expires or
     /// is released.
     #[arg(long)]
@@ -174,6 +178,7 @@ impl RunArgs {
             if found.value_source("lease") == Some(ValueSource::DefaultValue) {
                 self.lease = LEASE_DEFAULT;
             }
+            self.is_alone = !self.standby && found.value_source("on_outage") == Some(ValueSource::DefaultValue);
         }
     }
 

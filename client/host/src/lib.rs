@@ -114,7 +114,8 @@ pub fn run(
             folder,
             stop_signal: args.stop_signal.unwrap_or(Signal::TERM.as_raw()),
             mount: capture.is_mounted().then(|| state.path().into()),
-            freezes: args.on_outage == OnOutage::Freeze,
+            freezes: args.on_outage == OnOutage::Freeze || args.is_alone,
+            is_alone: args.is_alone,
             needs_images: args.bucket.to.is_some(),
             ..args.program.into_program(&args.name, state.path())
         };

@@ -59,7 +59,7 @@ pub struct Settings {
     pub resumed: bool,
     /// Claim the name with a lease, and renew it.
     pub leased: bool,
-    /// Whether the guard freezes the command while the lease is in doubt. The agent then revives an expired lease.
+    /// Whether the command outlasts an expired lease, usually frozen by the guard. The agent then revives that lease.
     pub freezes: bool,
     /// The path of the state, for messages.
     pub state: PathBuf,
