@@ -80,6 +80,10 @@ pub struct RunArgs {
     /// is released.
     #[arg(long)]
     pub standby: bool,
+    /// With --to: start from this machine's own files while the bucket is unreachable, also after a clean stop. If another
+    /// machine has continued meanwhile, the agent later stops the command, and keeps the files.
+    #[arg(long, requires = "to", conflicts_with = "standby")]
+    pub(crate) start_offline: bool,
     #[command(flatten)]
     #[expect(missing_docs, reason = "clap would add them to the help")]
     pub copies: CopiesArgs,

@@ -301,7 +301,7 @@ impl Uploader {
         self.record(Some(from), Cursor { version: writer.newest(), state, ..from }).await
     }
 
-    async fn record(&self, from: Option<Cursor>, to: Cursor) -> Result<(), Error> {
+    pub(crate) async fn record(&self, from: Option<Cursor>, to: Cursor) -> Result<(), Error> {
         if from == Some(to) {
             return Ok(());
         }

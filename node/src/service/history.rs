@@ -48,9 +48,10 @@ impl Service {
                 has_recorded_start: false.into(),
                 has_read_tip: false.into(),
             };
-            let taken = retry(&service.core.env, request.wait, &|| take.attempt().boxed()).await;
-            let taken =
-                taken.or_else(|error| take.offline().filter(|_| error.code == Code::Unavailable).ok_or(error));
+            let taken = match retry(&service.core.env, request.wait, &|| take.attempt().boxed()).await {
+                Err(error) => take.continue_offline(error).boxed().await,
+                taken => taken,
+            };
             service.caller.audit("take history", request.name.as_str(), Some(id), taken.as_ref().err());
             taken
         };

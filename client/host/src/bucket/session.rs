@@ -70,6 +70,11 @@ impl<'a> Session<'a> {
         Ok(Self { node, is_behind: Arc::default(), options, config, state, notes })
     }
 
+    /// Applies `--start-offline`.
+    pub(crate) fn starting_offline(self, offline_after_release: bool) -> Self {
+        Self { options: TakeOptions { offline_after_release, ..self.options }, ..self }
+    }
+
     /// Takes the history, runs the agent, and releases the history. The caller has the lock on the state.
     pub(crate) async fn run(
         &self,

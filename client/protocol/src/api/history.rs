@@ -39,6 +39,9 @@ pub struct TakeOptions {
     pub standby: bool,
     /// The segment that may continue while the store is unreachable, unless it has released or lost the history.
     pub offline: Option<SegmentId>,
+    /// Let that segment continue even if it has released the history.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offline_after_release: bool,
     /// Import the bytes of this version, under the number after the newest.
     pub roll_back_to: Option<Which>,
 }

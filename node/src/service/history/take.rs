@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking, Which};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node_history::{Admission, Tip};
-use cairn_store::archive::history::CursorState;
+use cairn_store::archive::history::{Cursor, CursorState};
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::lease::LEASE_MAX;
 use cairn_store::meta::{Command, Rejection, Request, Scope, State};
@@ -187,14 +187,27 @@ impl Take<'_> {
         self.propose(import).await.map(|()| version)
     }
 
-    /// Returns the reply for a segment that may continue although the store has never replied.
-    pub(super) fn offline(&self) -> Option<Taking> {
+    /// Lets a segment continue although the store has never replied, if it may. Otherwise returns the store's `error`.
+    pub(super) async fn continue_offline(&self, error: Error) -> Result<Taking, Error> {
+        let TakeHistory { name, options, .. } = self.request;
+        let is_offline = error.code == Code::Unavailable
+            && self.has_recorded_start.load(Ordering::Relaxed)
+            && !self.has_read_tip.load(Ordering::Relaxed);
         let state = self.service.core.now().state;
-        let segment = state.by_name(&self.request.name).filter(|it| Some(it.id) == self.request.options.offline)?;
-        let is_writing = state.cursors.get(&segment.id)?.state == CursorState::Writing;
-        let is_offline =
-            self.has_recorded_start.load(Ordering::Relaxed) && !self.has_read_tip.load(Ordering::Relaxed);
-        (is_writing && is_offline).then(|| Taking::Done(Some(self.taken(segment))))
+        let segment = state.by_name(name).filter(|it| is_offline && Some(it.id) == options.offline);
+        let Some((segment, &cursor)) = segment.and_then(|it| Some((it, state.cursors.get(&it.id)?))) else {
+            return Err(error);
+        };
+        match cursor.state {
+            CursorState::Writing => {}
+            // The uploader checks the head before it writes, as it does after a crash.
+            CursorState::Released if options.offline_after_release => {
+                let to = Cursor { state: CursorState::Writing, ..cursor };
+                self.histories.uploader(segment).record(Some(cursor), to).await?;
+            }
+            _ => return Err(error),
+        }
+        Ok(Taking::Done(Some(self.taken(segment))))
     }
 
     fn taken(&self, &Segment { id: segment, epoch, head, .. }: &Segment) -> Taken {
