@@ -222,6 +222,11 @@ pub trait StateFiles {
     /// Reads the whole state, and returns the digest that a version of it would have.
     async fn digest(&self) -> Option<Digest>;
 
+    /// Returns whether a save can compare the files of the last stop with their version without reading them.
+    fn has_stored_hashes(&self) -> bool {
+        false
+    }
+
     /// Returns whether the state is a loaded directory that has not changed since.
     async fn is_as_loaded(&self) -> bool;
 

@@ -12,9 +12,10 @@ use cairn_client_files::tree::image::PAGE;
 use rangemap::RangeSet;
 
 use super::handles::Use;
-use super::pages::{CHUNK_BYTES, Chunk, Pages, Store};
+use super::pages::{Copying, Pages};
 use super::reader::{Reader, Unread};
 use super::stamp::FileStamp;
+use super::store::{CHUNK_BYTES, Store};
 use super::times::Times;
 use crate::fold::LogPosition;
 
@@ -26,12 +27,16 @@ const FEW_BYTES: u64 = 8 << 20;
 pub(super) struct Content {
     /// The file's stamp just before it was read. `None` while a read is incomplete.
     pub(super) stamp: Option<FileStamp>,
+    /// The stamp with which the file had these pages at the end of the last run, until it is first read.
+    pub(super) stored_stamp: Option<FileStamp>,
     /// Whether any later write changes the stamp.
     pub(super) is_settled: bool,
     /// Whether the file was once found to have changed without a new stamp. It is then always read.
     pub(super) hides_changes: bool,
     pub(super) used: Use,
     pub(super) is_database: bool,
+    /// Whether the file is a journal or a log that each version may have to read, so that no page stays absent.
+    pub(super) is_kept: bool,
     pub(super) attributes: Arc<Attributes>,
     pub(super) extents: Vec<Extent>,
     pub(super) pages: Pages,
@@ -40,10 +45,10 @@ pub(super) struct Content {
     pub(super) read_at: Instant,
     /// The time at which no part was left out.
     pub(super) read_whole_at: Instant,
-    /// The position of a database's log before the last complete read.
+    /// The position of a database's log, or of the log itself, before the last complete read.
     pub(super) log: Option<Box<LogPosition>>,
-    /// The number of bytes that the last read has copied.
-    copied: u64,
+    /// The number of bytes that the last read has found changed.
+    changed: u64,
     /// The number of the last scan that found the file.
     pub(super) scan: u64,
 }
@@ -52,10 +57,12 @@ impl Content {
     pub(super) fn new(attributes: Arc<Attributes>) -> Self {
         Self {
             stamp: None,
+            stored_stamp: None,
             is_settled: false,
             hides_changes: false,
             used: Use::CLOSED,
             is_database: false,
+            is_kept: false,
             attributes,
             extents: Vec::new(),
             pages: Pages::default(),
@@ -63,7 +70,7 @@ impl Content {
             read_at: Instant::now(),
             read_whole_at: Instant::now(),
             log: None,
-            copied: 0,
+            changed: 0,
             scan: 0,
         }
     }
@@ -88,20 +95,36 @@ impl Content {
 
     /// Returns whether the file has changed, and probably in few pages.
     pub(super) fn has_few_changes(&self, now: FileStamp) -> bool {
-        self.copied <= FEW_BYTES && self.stamp.is_some_and(|was| was != now && now.size <= was.size + FEW_BYTES)
+        self.changed <= FEW_BYTES && self.stamp.is_some_and(|was| was != now && now.size <= was.size + FEW_BYTES)
     }
 
-    /// Reads the file, whose stamp was taken just now, and copies the pages that differ. Returns the number of bytes
-    /// copied. `written` has all bytes that were overwritten since the last read, if they are known.
+    pub(super) fn set_kept(&mut self, is_kept: bool) {
+        self.is_kept = is_kept;
+        if is_kept && self.pages.absent_bytes() > 0 {
+            self.forget_stamp();
+        }
+    }
+
+    /// Makes the next scan read the whole file.
+    pub(super) fn forget_stamp(&mut self) {
+        (self.stamp, self.stored_stamp, self.log) = (None, None, None);
+    }
+
+    /// Reads the file, whose stamp was taken just now, and returns the number of bytes in the pages that differ.
+    /// `written` has all bytes that were overwritten since the last read, if they are known.
     pub(super) fn read(
         &mut self,
-        store: &mut Store,
+        (store, copying): (&mut Store, Copying),
         file: &File,
         (stamp, mut written): (FileStamp, Option<RangeSet<u64>>),
         reader: &mut Reader,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         self.stamp = None;
+        // Nothing can have changed a file that has no writer without a new stamp.
+        if self.stored_stamp.take() == Some(stamp) && self.used == Use::CLOSED && copying != Copying::All {
+            written = Some(RangeSet::new());
+        }
         let extents = extent::of(file, stamp.size);
         if let Some(written) = &mut written {
             // The end of the file, or a hole, may have moved.
@@ -111,27 +134,26 @@ impl Content {
                 old.iter().flat_map(|bytes| new.gaps(bytes)).chain(new.iter().flat_map(|bytes| old.gaps(bytes))),
             );
         }
-        self.arrange(store, extents)?;
-        let is_wanted = |chunk: &&mut Chunk| written.as_ref().is_none_or(|written| written.overlaps(&chunk.bytes()));
-        let chunks = self.pages.chunks().iter_mut().filter(is_wanted).collect();
-        let copied = reader.read(store, file, stamp.size, chunks, must_stop)?;
+        self.pages.arrange(store, &chunks_of(&extents).map_err(Unread::Source)?);
+        self.extents = extents;
+        let chunks = self.pages.chunks().iter_mut();
+        let spans = chunks.filter_map(|chunk| chunk.span(stamp.size, written.as_ref()).map(|span| (chunk, span)));
+        self.changed = reader.read(store, (file, stamp.size), spans.collect(), copying, must_stop)?;
         self.hash = self.pages.hash();
         self.stamp = Some(stamp);
         self.read_at = Instant::now();
         if written.is_none() {
             self.read_whole_at = self.read_at;
         }
-        self.copied = copied;
-        Ok(copied)
+        Ok(self.changed)
     }
 
-    /// Gives the file these extents, with room for them in the store.
-    pub(super) fn arrange(&mut self, store: &mut Store, extents: Vec<Extent>) -> Result<(), Unread> {
-        let chunks = chunks_of(&extents).map_err(Unread::Source)?;
-        store.resize(self.data_bytes(), bytes_of(&extents)).map_err(Unread::Store)?;
-        self.extents = extents;
-        self.pages.arrange(store, &chunks);
-        Ok(())
+    /// Makes the pages within `bytes` absent, unless the file is kept.
+    pub(super) fn release(&mut self, store: &mut Store, bytes: Range<u64>) {
+        let end = if self.stamp.is_some_and(|stamp| bytes.end >= stamp.size) { u64::MAX } else { bytes.end };
+        if !self.is_kept {
+            self.pages.release(store, bytes.start..end);
+        }
     }
 
     /// Returns the size of the file, in bytes.

@@ -7,8 +7,9 @@
 //!
 //! 1. A [`Survey`] finds out who writes which file, from file leases and from /proc. The agent's machine then chooses
 //!    between a copy, a cut and a wait.
-//! 2. A [`Mirror`] reads ahead. It keeps the state's entries and pages in a private file in the spool, with a keyed hash
-//!    of each 4 KiB page in memory. The version needs this copy, because the program may change any file after the pause.
+//! 2. A [`Mirror`] reads ahead. It keeps the state's entries and a keyed hash of each 4 KiB page in memory, and the
+//!    unsaved pages in a private file in the spool. The version needs this copy, because the program may change any file
+//!    after the pause.
 //! 3. The caller pauses the program. The mirror rereads each file whose times have changed or are too recent to trust,
 //!    and each mapped file. It copies only pages whose hash differs. Of a large SQLite database in WAL mode it rereads
 //!    only the pages that the log has had since, if the log proves that none of its frames was missed.
@@ -18,7 +19,7 @@
 //! 5. After the pause, [`Versions`] maps each byte of the version to a file: a database with its log folded in, or a
 //!    directory laid out as an image. Comparing that map with the previous one gives a patch. The first cut after a
 //!    start or a takeover has no previous map, and is compared with the newest version: with the [hashes that a load
-//!    has left](LoadedPages), or else with its bytes.
+//!    or a stop has left](LoadedPages), or else with its bytes.
 //!
 //! A missed change would be silent. A probe therefore finds out which changes a file system's times reveal, and a file
 //! is read wherever they prove nothing. Reading ahead also audits files that seem unchanged, and large databases, every
@@ -33,7 +34,7 @@
 //! - `survey`: who writes which file, and whether that looks like a checkpoint in progress.
 //!   `other_writers`: who still does so after the program has ended.
 //! - `mirror`: the scans. `entries`: their result, and its changes. `content`: one file in the mirror.
-//!   `pages`: its bytes. `reader`: updates them. `loaded`: those that need no copy after a takeover.
+//!   `pages`: its hashes. `store`: its unsaved bytes. `reader`: updates both. `loaded`: the hashes from before the start.
 //! - `tracker`: the changes below a mount, and their cuts. `cut_files`: the interfaces of both kinds of cut.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 //!   `joint_commit`: lets both roll back an unfinished commit of several SQLite databases.
@@ -53,6 +54,7 @@ mod pages;
 mod reader;
 mod source;
 mod stamp;
+mod store;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -80,5 +82,5 @@ pub fn write_image(directory: &std::path::Path, target: &std::fs::File) -> std::
     let (mut mirror, mut versions) = (Mirror::new(source, tempfile::tempfile()?), Versions::new(None));
     mirror.read_ahead(&Handles::of(&[]), &|| false).map_err(|why| std::io::Error::other(format!("{why:?}")))?;
     versions.advance(&mut mirror)?;
-    versions.write_whole(&mirror, target, &|| false)
+    versions.write_whole(&mut mirror, target, &|| false)
 }

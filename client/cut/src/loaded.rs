@@ -1,22 +1,28 @@
-//! A new owner's knowledge of the version that it has loaded.
+//! An agent's knowledge of the version on which it starts: from the load of that version, or from its own last run.
 //!
-//! The load has hashed each page while it verified it. The first cut therefore copies and sends only the pages that have
-//! another hash. No file time is trusted for this: a wrong guess about a file only makes the cut copy it.
+//! The first cut copies and sends only the pages that have another hash. After a load, it reads every file, and a wrong
+//! guess about a file only makes it copy that one. After a stop, it also trusts the stamps as it does between two cuts.
+
+mod stored;
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use cairn_client_files::page_hashes::PageHashes;
+use cairn_client_files::tree::Attributes;
+use cairn_client_files::tree::extent::Extent;
 use cairn_client_files::tree::image::{Index, PAGE, Run};
 use cairn_store::digest::Digest;
 use rustix::fs::lstat;
+use serde::{Deserialize, Serialize};
 
+use crate::content::Content;
+use crate::pages::Pages;
 use crate::source::Source;
-use crate::stamp::{self, Inode};
+use crate::stamp::{self, FileStamp, Inode};
 
-/// Size of the smallest file whose unchanged pages stay out of the mirror, in bytes.
-const FILE_BYTES_MIN: u64 = 256 << 10;
-
-/// The pages of a loaded version, and the files that have received them.
+/// The pages of a version, and the files that have them.
 #[derive(Debug)]
 pub struct LoadedPages {
     /// The version's digest.
@@ -28,24 +34,70 @@ pub struct LoadedPages {
 }
 
 /// The place of a file in that version.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LoadedFile {
     /// Empty for a single file.
     pub(crate) path: Vec<u8>,
-    pub(crate) runs: Vec<Run>,
+    size: u64,
+    runs: Vec<Run>,
+    /// `None` if the file must be read.
+    proof: Option<Proof>,
+    hides_changes: bool,
+}
+
+/// The evidence that a file has exactly its pages of the version.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Proof {
+    /// The settled stamp from before the last read.
+    stamp: FileStamp,
+    /// The time of the last complete read, since 1970.
+    audited_at: Duration,
 }
 
 impl LoadedPages {
-    /// Finds the large files of the image with this `index`, or else the single file. Call this before the program starts.
-    pub fn find(source: &Source, (digest, size): (Digest, u64), hashes: PageHashes, index: Option<&Index>) -> Self {
+    /// Finds the files of the image with this `index`, or else the single file. Call this before the program starts.
+    pub fn find(source: &Source, version: (Digest, u64), hashes: PageHashes, index: Option<&Index>) -> Self {
+        let (_, size) = version;
         let whole = [Run { page: 0, count: size.div_ceil(PAGE), at: 0 }];
         let single = index.is_none().then_some((&[][..], (size, &whole[..])));
         let entries = index.into_iter().flat_map(Index::entries);
         let all = entries.filter_map(|entry| Some((entry.path.as_slice(), entry.file()?))).chain(single);
-        let files = all.filter(|(_, (size, _))| *size >= FILE_BYTES_MIN).filter_map(|(path, (_, runs))| {
-            let inode = stamp::inode(&lstat(source.path_of(path)).ok()?);
-            Some((inode, LoadedFile { path: path.into(), runs: runs.into() }))
+        let files = all.map(|(path, (size, runs))| LoadedFile {
+            path: path.into(),
+            size,
+            runs: runs.into(),
+            proof: None,
+            hides_changes: false,
         });
+        Self::of_files(source, version, hashes, files)
+    }
+
+    fn of_files(
+        source: &Source,
+        (digest, size): (Digest, u64),
+        hashes: PageHashes,
+        files: impl Iterator<Item = LoadedFile>,
+    ) -> Self {
+        let files = files.filter_map(|file| Some((stamp::inode(&lstat(source.path_of(&file.path)).ok()?), file)));
         Self { digest, size, hashes, files: files.collect() }
+    }
+
+    /// Returns the content of a file before its first read, if the version has that file.
+    pub(crate) fn content_of(&self, inode: Inode, attributes: &Arc<Attributes>) -> Option<Content> {
+        let LoadedFile { size, ref runs, proof, hides_changes, .. } = *self.files.get(&inode)?;
+        let data = runs.iter().map(|run| run.bytes(size));
+        let mut content = Content::new(Arc::clone(attributes));
+        content.extents = data.map(|bytes| Extent { offset: bytes.start, length: bytes.count() as u64 }).collect();
+        content.pages = Pages::of_runs(size, runs, &self.hashes);
+        content.hides_changes = hides_changes;
+        if let Some(Proof { stamp, audited_at }) = proof
+            && let Some(audited_at) =
+                stamp::now().checked_sub(audited_at).and_then(|age| Instant::now().checked_sub(age))
+        {
+            // A device may get another number at a boot.
+            content.stored_stamp = Some(FileStamp { inode: (inode.0, stamp.inode.1), ..stamp });
+            content.read_whole_at = audited_at;
+        }
+        Some(content)
     }
 }

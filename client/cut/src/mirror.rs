@@ -1,12 +1,14 @@
 //! The mirror of a state, and the scans that bring it up to date.
 
 mod quiet;
+mod space;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,13 +21,13 @@ use super::content::Content;
 use super::entries::{Body, Link, MirrorEntries, MirrorEntry};
 use super::handles::{Handles, WritingProcess};
 use super::loaded::LoadedPages;
-use super::pages::{Pages, Store};
 use super::reader::{Reader, Unread};
 use super::source::{ENTRIES_MAX, Source};
 use super::stamp::{self, FileStamp, Inode, await_tick};
+use super::store::Store;
 use super::survey::Survey;
 use crate::fold::LogPosition;
-use cairn_client_files::sqlite::{is_database, is_in_unjournaled_write};
+use cairn_client_files::sqlite::{JOURNAL, is_database, is_in_unjournaled_write};
 use cairn_client_files::tree::walk::open_root;
 use cairn_client_files::tree::{Accounts, Attributes, Extended, Found};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -56,7 +58,7 @@ pub enum Dropped {
 /// A callback that returns true once a scan must stop.
 pub type Limit<'a> = dyn Fn() -> bool + 'a;
 
-/// A private copy of a state.
+/// The entries and the hashes of a state, and a private copy of its unsaved pages.
 #[derive(Debug)]
 pub struct Mirror {
     pub(super) source: Source,
@@ -66,8 +68,12 @@ pub struct Mirror {
     /// The files whose bytes have changed since the state was last made durable.
     pub(super) unsynced: HashSet<Inode>,
     pub(super) warnings: Vec<String>,
-    /// The version from which the state was loaded, until a scan is complete.
+    /// The version on which the agent has started, until a scan is complete.
     loaded: Option<Arc<LoadedPages>>,
+    /// Whether a program may change the files after a cut.
+    is_running: bool,
+    /// Whether scans copy absent pages too.
+    is_refilled: bool,
     /// Whether an absent page was needed after the program had changed it.
     pub(super) has_missed_page: Cell<bool>,
     /// The position of an entry for each inode, once an absent page of the last scan was needed.
@@ -115,6 +121,8 @@ impl Mirror {
             unsynced: HashSet::new(),
             warnings: Vec::new(),
             loaded: None,
+            is_running: true,
+            is_refilled: false,
             has_missed_page: Cell::default(),
             positions: OnceCell::new(),
             survey: Survey::default(),
@@ -133,14 +141,9 @@ impl Mirror {
         Self { survey: survey.clone(), ..self }
     }
 
-    /// Lets the first scan leave out the pages that are still as they were loaded.
-    pub fn continuing(self, loaded: Option<Arc<LoadedPages>>) -> Self {
-        Self { loaded, ..self }
-    }
-
-    /// Returns whether a version has failed for lack of such a page. A mirror with all pages must then replace this one.
-    pub fn has_missed_page(&self) -> bool {
-        self.has_missed_page.get()
+    /// Lets the next scan leave out the pages that are still those of this version.
+    pub fn continue_from(&mut self, loaded: Arc<LoadedPages>) {
+        self.loaded = Some(loaded);
     }
 
     /// Returns the state that is mirrored.
@@ -154,7 +157,7 @@ impl Mirror {
     }
 
     /// Copies what has changed while the program runs, so that a pause has less to do. Also audits some files that
-    /// seem unchanged. Returns the number of bytes copied.
+    /// seem unchanged. Returns the number of bytes that have changed.
     pub fn read_ahead(&mut self, handles: &Handles, must_stop: &Limit<'_>) -> Result<u64, Dropped> {
         let mut scan = Scan { is_ahead: true, ..Scan::of_cut(handles, false, must_stop) };
         self.scan(&mut scan).map(|()| scan.copied)
@@ -190,8 +193,7 @@ impl Mirror {
         let scans = self.scans;
         for (inode, mut gone) in self.contents.extract_if(|_, content| content.scan != scans) {
             self.unsynced.remove(&inode);
-            // Giving up all room cannot fail.
-            let _ = gone.arrange(&mut self.store, Vec::new());
+            gone.pages.arrange(&mut self.store, &[]);
         }
         Ok(())
     }
@@ -252,6 +254,12 @@ impl Mirror {
     fn file(&mut self, scan: &mut Scan<'_>, found: &Found<'_>) -> Result<(), Dropped> {
         let stamp = FileStamp::of(&found.stat);
         let mut content = self.contents.remove(&stamp.inode).unwrap_or_else(|| self.new_content(stamp.inode));
+        if content.scan != self.scans {
+            content.set_kept(match self.source.kind {
+                Kind::Tree => found.path.ends_with(JOURNAL.as_bytes()),
+                Kind::File => self.source.path.file_name().is_none_or(|name| name.as_bytes() != found.path),
+            });
+        }
         let updated = self.update(scan, found, &mut content);
         content.scan = self.scans;
         if updated.is_ok() {
@@ -261,14 +269,9 @@ impl Mirror {
         updated
     }
 
-    fn new_content(&mut self, inode: Inode) -> Box<Content> {
-        let mut content = Box::new(Content::new(self.attributes.clone()));
-        if let Some(loaded) = &self.loaded
-            && let Some(file) = loaded.files.get(&inode)
-        {
-            content.pages = Pages::of_loaded(&mut self.store, &file.runs, &loaded.hashes);
-        }
-        content
+    fn new_content(&self, inode: Inode) -> Box<Content> {
+        let loaded = self.loaded.as_ref().and_then(|loaded| loaded.content_of(inode, &self.attributes));
+        Box::new(loaded.unwrap_or_else(|| Content::new(self.attributes.clone())))
     }
 
     fn update(&mut self, scan: &mut Scan<'_>, found: &Found<'_>, content: &mut Content) -> Result<(), Dropped> {
@@ -356,7 +359,8 @@ impl Mirror {
         let log = follows_log.then(|| LogPosition::read(&self.path_of(found.path), file, earlier.as_deref()));
         let (log, written) = log.flatten().unzip();
         let known = (FileStamp::of(&found.stat), written.flatten());
-        let read = content.read(&mut self.store, file, known, &mut self.reader, must_stop);
+        let copying = self.copying(content);
+        let read = content.read((&mut self.store, copying), file, known, &mut self.reader, must_stop);
         content.log = log.filter(|_| read.is_ok()).map(Box::new);
         self.entries.set_changed(stamp::inode(&found.stat));
         if !matches!(read, Ok(0)) {

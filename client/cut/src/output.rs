@@ -25,8 +25,8 @@ use super::joint_commit::Journals;
 use super::mirror::{Limit, Mirror};
 use super::stamp::{FileStamp, Inode};
 
-/// Bytes of a version for each entry besides its data, unless its name is long.
-const ENTRY_BYTES: u64 = 4096;
+/// Bytes of a tar stream for each entry besides its data, unless its name is long.
+const ENTRY_BYTES: u64 = 1024;
 
 impl Mirror {
     /// Returns the fingerprint of what the last scan has found.
@@ -49,11 +49,6 @@ impl Mirror {
         Fingerprint(hasher.digest128())
     }
 
-    /// Checks that the version fits on the mirror's file system.
-    pub fn check_room(&self) -> io::Result<()> {
-        self.store.check_room(self.entries.len() as u64 * ENTRY_BYTES)
-    }
-
     /// Takes the warnings about the last version that was written.
     pub fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.warnings)
@@ -64,6 +59,8 @@ impl Mirror {
         let mut stream = TarStream::new(target);
         let mut journals = Journals::default();
         self.check_contents()?;
+        let data: u64 = self.contents.values().map(|content| content.data_bytes()).sum();
+        self.reserve().check(target, data + self.entries.len() as u64 * ENTRY_BYTES)?;
         self.list(|_| true).for_each(|(entry, inode)| journals.add(&entry, inode));
         let uncommitted = journals.uncommitted(self)?;
         for (entry, inode) in self.list(|_| true) {
@@ -220,14 +217,15 @@ impl CutFiles for Mirror {
         let original = LazyCell::new(|| {
             let positions = || self.entries.iter().map(|entry| entry.stamp.inode).zip(0..).collect();
             let entry = self.entries.get(*self.positions.get_or_init(positions).get(&file)?)?;
-            open_regular(&self.path_of(&entry.path)).ok()
+            let path = self.path_of(&entry.path);
+            open_regular(&if entry.is_followed { path.canonicalize().ok()? } else { path }).ok()
         });
-        content.pages.read(&self.store, (buffer, offset), |at, hash| {
-            let mut page = vec![0; content.size().saturating_sub(at).min(PAGE) as usize];
-            if original.as_ref().is_some_and(|file| file.read_exact_at(&mut page, at).is_ok())
-                && hash_page(&page) == hash
+        content.pages.read(&self.store, (buffer, offset), |at, hashes| {
+            let mut pages = vec![0; content.size().saturating_sub(at).min(hashes.len() as u64 * PAGE) as usize];
+            if original.as_ref().is_some_and(|file| file.read_exact_at(&mut pages, at).is_ok())
+                && pages.chunks(PAGE as usize).map(hash_page).eq(hashes.iter().copied())
             {
-                return Ok(page);
+                return Ok(pages);
             }
             self.has_missed_page.set(true);
             Err(io::Error::other("a file has changed since the cut"))

@@ -1,128 +1,163 @@
-//! The bytes of the mirrored files. They share one file on the disk, and only a hash of each page is in memory.
+//! The pages of one mirrored file. The mirror has a hash of each, and the bytes of some in its [`Store`].
 //!
-//! A page that is still as it was loaded is *absent*: the mirror has its hash, and only the program's file has its bytes.
+//! A page without bytes is *absent*. That is the normal case, because a patch needs only the unsaved pages. A reader takes
+//! an absent page from the program's file, and checks its hash.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
-use cairn_client_files::check_room;
 use cairn_client_files::page_hashes::{PageHash, PageHashes, hash_page, secret_hasher};
 use cairn_client_files::tree::image::{PAGE, Run};
+use cairn_store::patch::PAGE_BYTES;
 use rangemap::RangeSet;
 
-/// The unit that is compared and copied, in bytes.
-const PAGE_BYTES: usize = 4096;
-/// The unit that is read and allocated. Its hashes and its place take 0.5 % of its size.
-pub(super) const CHUNK_BYTES: usize = CHUNK_PAGES * PAGE_BYTES;
-const CHUNK_PAGES: usize = 16;
+use super::store::{CHUNK_BYTES, Slot, Store};
 
-/// The file with all pages, as an array of chunks.
-#[derive(Debug)]
-pub(super) struct Store {
-    file: File,
-    slots: u32,
-    free: Vec<u32>,
-    /// The number of bytes of data in all files.
-    bytes: u64,
-}
+const CHUNK_PAGES: usize = CHUNK_BYTES / PAGE_BYTES;
 
-impl Store {
-    pub(super) fn new(file: File) -> Self {
-        Self { file, slots: 0, free: Vec::new(), bytes: 0 }
-    }
-
-    /// Checks that the file system has room for a version with all data and `more` bytes.
-    pub(super) fn check_room(&self, more: u64) -> io::Result<()> {
-        check_room(&self.file, self.bytes.saturating_add(more))
-    }
-
-    /// Records that the data of a file changes from `before` to `after` bytes. Fails if the store and a version would
-    /// then not both fit, so the store never fills the disk that it shares with the node.
-    pub(super) fn resize(&mut self, before: u64, after: u64) -> io::Result<()> {
-        if after > before {
-            self.check_room((after - before).saturating_mul(2))?;
-        }
-        self.bytes = self.bytes - before + after;
-        Ok(())
-    }
-
-    fn allocate(&mut self) -> u32 {
-        self.free.pop().unwrap_or_else(|| {
-            self.slots += 1;
-            self.slots - 1
-        })
-    }
+/// The pages whose bytes a read copies into the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Copying {
+    /// None, because no program runs and the files hold still.
+    Nothing,
+    Changed,
+    /// The absent ones too.
+    All,
 }
 
 /// The pages of one file. Holes have none.
 #[derive(Debug, Default)]
 pub(super) struct Pages(Vec<Chunk>);
 
-/// A part of a file.
+/// A part of a file, and the unit of space in the store. Its hashes and its place take 0.5 % of its size.
 #[derive(Debug)]
 pub(super) struct Chunk {
-    /// The position in its file, and that in the store.
+    /// The position in its file.
     index: u32,
-    slot: u32,
+    /// `None` if all pages are absent.
+    slot: Option<Slot>,
     /// The hash of each page. A small file has few.
     hashes: Box<[PageHash]>,
-    /// A bit for each page that was copied since [`Pages::take_changes`].
+    /// A bit for each page that has changed since [`Pages::take_changes`].
     changed: u16,
-    /// A bit for each absent page.
-    absent: u16,
+    /// A bit for each page whose bytes are in the slot.
+    present: u16,
 }
 
 fn position(chunk: u32) -> u64 {
     u64::from(chunk) * CHUNK_BYTES as u64
 }
 
+fn bits(pages: impl Iterator<Item = usize>) -> u16 {
+    pages.fold(0, |bits, page| bits | 1 << page)
+}
+
 impl Chunk {
-    /// Returns the place of the chunk in its file, which may end earlier.
-    pub(super) fn bytes(&self) -> Range<u64> {
-        position(self.index)..position(self.index) + CHUNK_BYTES as u64
+    fn new(index: u32) -> Self {
+        Self { index, slot: None, hashes: Box::default(), changed: 0, present: 0 }
     }
 
-    /// Copies the pages that differ from `bytes`, the chunk's content. Returns the number of bytes copied.
-    pub(super) fn update(&mut self, store: &Store, bytes: &[u8]) -> io::Result<usize> {
-        let hashes: Box<[PageHash]> = bytes.chunks(PAGE_BYTES).map(hash_page).collect();
-        if hashes == self.hashes {
-            return Ok(0);
+    /// Returns the place of the chunk in a file of `size` bytes.
+    fn bytes(&self, size: u64) -> Range<u64> {
+        position(self.index)..size.clamp(position(self.index), position(self.index) + CHUNK_BYTES as u64)
+    }
+
+    fn count_pages(&self, size: u64) -> usize {
+        let Range { start, end } = self.bytes(size);
+        (end - start).div_ceil(PAGE) as usize
+    }
+
+    fn has(&self, page: usize) -> bool {
+        self.present >> page & 1 == 1
+    }
+
+    /// Returns the bytes to read from a file of `size` bytes, in which only the `written` ones can have changed, if those
+    /// are known. They begin with a page.
+    pub(super) fn span(&self, size: u64, written: Option<&RangeSet<u64>>) -> Option<Range<u64>> {
+        let whole = self.bytes(size);
+        let Some(written) = written.filter(|_| self.hashes.len() == self.count_pages(size)) else {
+            return Some(whole);
+        };
+        // The file may have lost the end of its last page.
+        let pages = whole.start..whole.end.next_multiple_of(PAGE);
+        let (first, last) = (written.overlapping(&pages).next()?, written.overlapping(&pages).next_back()?);
+        Some((first.start - first.start % PAGE).max(whole.start)..last.end.next_multiple_of(PAGE).min(whole.end))
+    }
+
+    /// Records the pages that a file of `size` bytes has in a [`Chunk::span`] from `offset`. The last one is padded with
+    /// zeros. Returns the number of the file's bytes in the pages that have changed.
+    pub(super) fn update(
+        &mut self,
+        store: &Store,
+        (offset, pages): (u64, &[u8]),
+        size: u64,
+        copying: Copying,
+    ) -> io::Result<u64> {
+        self.resize(size);
+        let first = ((offset - position(self.index)) / PAGE) as usize;
+        let hashes: Vec<PageHash> = pages.chunks(PAGE_BYTES).map(hash_page).collect();
+        let span = first..first + hashes.len();
+        let is_new = |page: &usize| self.hashes.get(*page) != hashes.get(page - first);
+        let length = |page: usize| PAGE.min(size - (position(self.index) + (page * PAGE_BYTES) as u64));
+        let (changed, bytes) = (bits(span.clone().filter(is_new)), span.clone().filter(is_new).map(length).sum());
+        self.hashes.get_mut(span.clone()).unwrap_or_default().copy_from_slice(&hashes);
+        self.changed |= changed;
+        // After a failed write, a changed page is absent.
+        self.present &= !changed;
+        let wanted = match copying {
+            Copying::Nothing => 0,
+            Copying::Changed => changed,
+            Copying::All => bits(span) & !self.present,
+        };
+        self.copy(store, wanted, first, pages).map(|()| bytes)
+    }
+
+    fn resize(&mut self, size: u64) {
+        let count = self.count_pages(size);
+        if count != self.hashes.len() {
+            self.hashes = (0..count).map(|page| self.hashes.get(page).copied().unwrap_or_default()).collect();
+            self.present &= bits(0..count);
         }
-        // A failed write leaves the chunk in an unknown state.
-        let before = std::mem::take(&mut self.hashes);
-        let differs: [bool; CHUNK_PAGES] = std::array::from_fn(|page| hashes.get(page) != before.get(page));
-        let bits = differs.iter().rfold(0, |bits, differs| bits << 1 | u16::from(*differs));
-        self.changed |= bits;
-        self.absent &= !bits;
-        let (mut start, mut copied) = (0, 0);
-        for run in differs.chunk_by(|one, other| one == other) {
-            let end = bytes.len().min(start + run.len() * PAGE_BYTES);
-            if let (Some(true), Some(changed)) = (run.first(), bytes.get(start..end)) {
-                store.file.write_all_at(changed, position(self.slot) + start as u64)?;
-                copied += changed.len();
-            }
-            start = end;
+    }
+
+    /// Writes the `wanted` pages into the store. `pages` begins with the one of number `first`.
+    fn copy(&mut self, store: &Store, mut wanted: u16, first: usize, pages: &[u8]) -> io::Result<()> {
+        while wanted != 0 {
+            let slot = self.slot.map_or_else(|| store.allocate(), Ok)?;
+            self.slot = Some(slot);
+            let start = wanted.trailing_zeros() as usize;
+            let run = start..start + (wanted >> start).trailing_ones() as usize;
+            let bytes = pages.get((run.start - first) * PAGE_BYTES..(run.end - first) * PAGE_BYTES);
+            store.write(slot, start * PAGE_BYTES, bytes.ok_or(io::ErrorKind::UnexpectedEof)?)?;
+            self.present |= bits(run);
+            wanted &= !self.present;
         }
-        self.hashes = hashes;
-        Ok(copied)
+        Ok(())
+    }
+
+    /// Makes the pages with these bits absent.
+    fn release(&mut self, store: &mut Store, pages: u16) {
+        self.present &= !pages;
+        if let Some(slot) = self.slot.take_if(|_| self.present == 0) {
+            store.release(slot);
+        }
     }
 }
 
 impl Pages {
-    /// Returns the absent pages of a file that has these ascending runs in a loaded version.
-    pub(super) fn of_loaded(store: &mut Store, runs: &[Run], loaded: &PageHashes) -> Self {
+    /// Returns the absent pages of a file of `size` bytes that has these ascending runs in a version.
+    pub(super) fn of_runs(size: u64, runs: &[Run], version: &PageHashes) -> Self {
         let mut chunks: Vec<Chunk> = Vec::new();
+        let hole = hash_page(&[]);
         for (page, at) in runs.iter().flat_map(|run| (run.page..).zip(run.at..run.at + run.count)) {
             let Ok(index) = u32::try_from(page / CHUNK_PAGES as u64) else { break };
             if chunks.last().is_none_or(|last| last.index != index) {
-                let hashes = [PageHash::default(); CHUNK_PAGES].into();
-                chunks.push(Chunk { index, slot: store.allocate(), hashes, changed: u16::MAX, absent: u16::MAX });
+                let hashes = vec![hole; Chunk::new(index).count_pages(size)].into();
+                chunks.push(Chunk { hashes, changed: u16::MAX, ..Chunk::new(index) });
             }
             if let Some(hash) = chunks.last_mut().and_then(|chunk| chunk.hashes.get_mut(page as usize % CHUNK_PAGES))
             {
-                *hash = loaded.get(at);
+                *hash = version.get(at);
             }
         }
         Self(chunks)
@@ -131,12 +166,12 @@ impl Pages {
     /// Keeps only the chunks in `wanted`, which is sorted, and adds the missing ones.
     pub(super) fn arrange(&mut self, store: &mut Store, wanted: &[u32]) {
         let unwanted = self.0.extract_if(.., |chunk| wanted.binary_search(&chunk.index).is_err());
-        store.free.extend(unwanted.map(|chunk| chunk.slot));
+        unwanted.for_each(|mut chunk| chunk.release(store, u16::MAX));
         let kept = self.0.len();
         self.0.reserve_exact(wanted.len() - kept);
         for index in wanted.iter().copied() {
             if self.0.get(..kept).unwrap_or_default().binary_search_by_key(&index, |chunk| chunk.index).is_err() {
-                self.0.push(Chunk { index, slot: store.allocate(), hashes: Box::default(), changed: 0, absent: 0 });
+                self.0.push(Chunk::new(index));
             }
         }
         self.0.sort_unstable_by_key(|chunk| chunk.index);
@@ -147,40 +182,60 @@ impl Pages {
         &mut self.0
     }
 
-    /// Returns the bytes of the pages that were copied since the last call.
+    /// Returns the number of bytes in the absent pages.
+    pub(super) fn absent_bytes(&self) -> u64 {
+        self.0.iter().map(|chunk| (chunk.hashes.len() as u64 - u64::from(chunk.present.count_ones())) * PAGE).sum()
+    }
+
+    /// Makes the pages absent that lie within `bytes`.
+    pub(super) fn release(&mut self, store: &mut Store, bytes: Range<u64>) {
+        let first = self.0.partition_point(|chunk| chunk.bytes(u64::MAX).end <= bytes.start);
+        let chunks = self.0.iter_mut().skip(first).take_while(|chunk| position(chunk.index) < bytes.end);
+        for chunk in chunks.filter(|chunk| chunk.slot.is_some()) {
+            let start_of = |page: usize| position(chunk.index) + (page * PAGE_BYTES) as u64;
+            let is_within = |page: &usize| bytes.start <= start_of(*page) && start_of(page + 1) <= bytes.end;
+            chunk.release(store, bits((0..CHUNK_PAGES).filter(is_within)));
+        }
+    }
+
+    /// Returns the bytes of the pages that have changed since the last call.
     pub(super) fn take_changes(&mut self) -> RangeSet<u64> {
         let mut changes = Vec::new();
         for chunk in self.0.iter_mut().filter(|chunk| chunk.changed != 0) {
             let changed = std::mem::take(&mut chunk.changed);
             let pages = (0..u16::BITS).filter(|page| changed >> page & 1 == 1);
-            let starts = pages.map(|page| position(chunk.index) + u64::from(page) * PAGE_BYTES as u64);
+            let starts = pages.map(|page| position(chunk.index) + u64::from(page) * PAGE);
             for start in starts {
                 let bytes = changes.pop_if(|last: &mut Range<u64>| last.end == start).unwrap_or(start..start);
-                changes.push(bytes.start..start + PAGE_BYTES as u64);
+                changes.push(bytes.start..start + PAGE);
             }
         }
         changes.into_iter().collect()
     }
 
-    /// Fills `buffer` from this offset of the file. The range must be within the file. `read_absent` returns the page with
-    /// an offset and a hash.
+    /// Fills `buffer` from this offset of the file. The range must be within the file. `read_absent` returns the pages
+    /// that begin at an offset and have some hashes.
     pub(super) fn read(
         &self,
         store: &Store,
         (mut buffer, mut offset): (&mut [u8], u64),
-        mut read_absent: impl FnMut(u64, PageHash) -> io::Result<Vec<u8>>,
+        mut read_absent: impl FnMut(u64, &[PageHash]) -> io::Result<Vec<u8>>,
     ) -> io::Result<()> {
         while !buffer.is_empty() {
-            let chunk = self.chunk_at(offset);
-            let skipped = (offset % CHUNK_BYTES as u64) as usize;
-            let unit = if chunk.is_some_and(|chunk| chunk.absent != 0) { PAGE_BYTES } else { CHUNK_BYTES };
-            let (part, rest) = buffer.split_at_mut(buffer.len().min(unit - skipped % unit));
+            let (chunk, skipped) = (self.chunk_at(offset), (offset % CHUNK_BYTES as u64) as usize);
+            let first = skipped / PAGE_BYTES;
+            let is_alike = |page: &usize| chunk.is_none_or(|chunk| chunk.has(*page) == chunk.has(first));
+            let end = (first + (first..CHUNK_PAGES).take_while(is_alike).count()) * PAGE_BYTES;
+            let (part, rest) = buffer.split_at_mut(buffer.len().min(end - skipped));
             match chunk {
-                Some(chunk) if chunk.absent >> (skipped / PAGE_BYTES) & 1 == 1 => {
-                    let page = read_absent(offset - offset % PAGE, self.hash_at(offset).unwrap_or_default())?;
-                    page.get(skipped % PAGE_BYTES..).unwrap_or_default().read_exact(part)?;
+                Some(chunk @ &Chunk { slot: Some(slot), .. }) if chunk.has(first) => {
+                    store.read(slot, skipped, part)?
                 }
-                Some(chunk) => store.file.read_exact_at(part, position(chunk.slot) + skipped as u64)?,
+                Some(chunk) => {
+                    let hashes = chunk.hashes.get(first..(skipped + part.len()).div_ceil(PAGE_BYTES));
+                    let pages = read_absent(offset - offset % PAGE, hashes.unwrap_or_default())?;
+                    pages.get(skipped % PAGE_BYTES..).unwrap_or_default().read_exact(part)?;
+                }
                 None => part.fill(0),
             }
             offset += part.len() as u64;

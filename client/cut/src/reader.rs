@@ -9,7 +9,10 @@ use std::panic::resume_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{thread, vec};
 
-use super::pages::{CHUNK_BYTES, Chunk, Store};
+use cairn_store::patch::PAGE_BYTES;
+
+use super::pages::{Chunk, Copying};
+use super::store::{CHUNK_BYTES, Store};
 
 /// Maximum number of threads that read one file.
 const THREADS_MAX: usize = 4;
@@ -38,8 +41,12 @@ struct Job<'a> {
     store: &'a Store,
     file: &'a File,
     size: u64,
-    unread: Mutex<vec::IntoIter<&'a mut Chunk>>,
+    copying: Copying,
+    unread: Mutex<vec::IntoIter<Span<'a>>>,
 }
+
+/// A chunk, and the bytes of the file that it needs.
+type Span<'a> = (&'a mut Chunk, Range<u64>);
 
 impl Reader {
     pub(super) fn new() -> Self {
@@ -47,17 +54,17 @@ impl Reader {
         Self { is_urgent: false, buffers: vec![0; threads * CHUNK_BYTES] }
     }
 
-    /// Reads these chunks of a file of `size` bytes, and copies the pages that differ. Returns the number of bytes copied.
+    /// Reads these chunks of a file of `size` bytes, and returns the number of bytes in the pages that differ.
     pub(super) fn read(
         &mut self,
         store: &Store,
-        file: &File,
-        size: u64,
-        chunks: Vec<&mut Chunk>,
+        (file, size): (&File, u64),
+        chunks: Vec<Span<'_>>,
+        copying: Copying,
         must_stop: &dyn Fn() -> bool,
     ) -> Result<u64, Unread> {
         let helpers = if self.is_urgent { (chunks.len() / CHUNKS_PER_THREAD_MIN).saturating_sub(1) } else { 0 };
-        let job = &Job { store, file, size, unread: Mutex::new(chunks.into_iter()) };
+        let job = &Job { store, file, size, copying, unread: Mutex::new(chunks.into_iter()) };
         let (own, others) = self.buffers.split_at_mut(CHUNK_BYTES);
         thread::scope(|scope| {
             // If a thread cannot be started, the others do its share.
@@ -78,14 +85,16 @@ impl<'a> Job<'a> {
         copied.sum::<Result<u64, Unread>>().inspect_err(|_| *self.unread() = Default::default())
     }
 
-    fn read(&self, chunk: &mut Chunk, buffer: &mut [u8]) -> Result<u64, Unread> {
-        let Range { start, end } = chunk.bytes();
-        let bytes = buffer.get_mut(..(end.min(self.size) - start) as usize).unwrap_or_default();
+    fn read(&self, (chunk, Range { start, end }): Span<'_>, buffer: &mut [u8]) -> Result<u64, Unread> {
+        let length = (end - start) as usize;
+        let pages = buffer.get_mut(..length.next_multiple_of(PAGE_BYTES)).unwrap_or_default();
+        let (bytes, padding) = pages.split_at_mut(length);
         self.file.read_exact_at(bytes, start).map_err(Unread::Source)?;
-        Ok(chunk.update(self.store, bytes).map_err(Unread::Store)? as u64)
+        padding.fill(0);
+        chunk.update(self.store, (start, pages), self.size, self.copying).map_err(Unread::Store)
     }
 
-    fn unread(&self) -> MutexGuard<'_, vec::IntoIter<&'a mut Chunk>> {
+    fn unread(&self) -> MutexGuard<'_, vec::IntoIter<Span<'a>>> {
         self.unread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustix::fs::{Stat, Timespec};
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 /// Allowance for the file system's coarse clock. A file that was changed more recently can be changed again without
 /// new times.
@@ -40,7 +41,7 @@ pub(super) fn await_tick(at: Duration) {
 }
 
 /// The identity, size and times of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileStamp {
     pub(super) inode: Inode,
     pub(super) size: u64,

@@ -4,6 +4,8 @@ mod checkpoints;
 mod joint_commits;
 mod maps;
 mod quiet;
+mod restarts;
+mod space;
 mod takeover;
 mod tracked;
 
@@ -79,10 +81,11 @@ impl World {
         self.cut().unwrap();
         self.versions.advance(&mut self.mirror).unwrap();
         let file =
-            written(|file| self.versions.write_patch(&self.mirror, &self.versions.patch(), file, NEVER).unwrap());
+            written(|file| self.versions.write_patch(&mut self.mirror, &self.versions.patch(), file, NEVER).unwrap());
         let patch = apply(&file, &mut self.saved);
-        assert!(self.saved == written(|file| self.versions.write_whole(&self.mirror, file, NEVER).unwrap()));
+        assert!(self.saved == written(|file| self.versions.write_whole(&mut self.mirror, file, NEVER).unwrap()));
         self.versions.set_saved();
+        self.versions.release(&mut self.mirror);
         patch
     }
 }

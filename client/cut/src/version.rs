@@ -4,6 +4,7 @@
 //! image. Bytes have changed if the map gives them another source than before, or if their source has changed. That
 //! one rule covers a plain file, an SQLite database with its log folded in, and a directory.
 
+mod hashes;
 mod image;
 
 use std::collections::{BTreeSet, HashMap};
@@ -20,14 +21,18 @@ use rangemap::{RangeMap, RangeSet};
 use super::content::data_in;
 use super::cut_files::{CutFiles, FileKey};
 use super::joint_commit::Journals;
-use super::loaded::LoadedPages;
 use super::mirror::{Limit, Mirror};
 use super::output::check_needed;
 use super::stamp::Inode;
 use crate::fold::{DatabaseFile, Folded, Sidecar};
-use cairn_client_files::page_hashes::{PageHash, hash_page};
+use cairn_client_files::page_hashes::PageHash;
 use cairn_client_files::tree::image::{Index, Layout, PAGE};
 use cairn_client_files::{BUFFER_BYTES, parts};
+
+/// Size from which a spool file takes the place of its pages in the mirror while it is written, in bytes.
+const MOVED_BYTES_MIN: u64 = 32 << 20;
+/// Number of bytes that are written between two releases of those pages.
+const MOVE_STEP_BYTES: u64 = 8 << 20;
 
 /// The source of a range of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,14 +111,34 @@ impl Versions {
         let (size, origins) = map_file(mirror)?;
         let mut changed = compare(&self.origins, &origins, &changes);
         (self.size, self.origins) = (size, origins);
-        self.skip_moved_pages(mirror, &mut changed)?;
+        self.skip_moved_pages(mirror, &mut changed);
         self.unsaved.extend(changed);
         Ok(())
+    }
+
+    /// Returns whether the version equals the last one that was saved.
+    pub fn is_saved(&self) -> bool {
+        self.unsaved.is_empty()
     }
 
     /// Records that the version is committed, so that the next patch applies to it.
     pub fn set_saved(&mut self) {
         self.unsaved.clear();
+    }
+
+    /// Frees the space that the mirror needs for this version. Of a database, the pages stay that its journal or log
+    /// has replaced.
+    pub fn release(&self, mirror: &mut Mirror) {
+        match mirror.source.kind {
+            Kind::Tree => mirror.release_all(),
+            Kind::File => mirror.release(self.sources_of(0..self.size)),
+        }
+    }
+
+    /// Returns the parts of files that make up these bytes of the version.
+    fn sources_of(&self, bytes: Range<u64>) -> impl Iterator<Item = (Inode, Range<u64>)> {
+        let parts = self.origins.overlapping(bytes.clone());
+        parts.filter_map(move |(part, origin)| Some((origin.file?, shifted(&common(part, &bytes), origin.shift))))
     }
 
     /// Returns the pages in which this version may differ from another one that has `bytes` at `offset`.
@@ -127,35 +152,6 @@ impl Versions {
             // The program has renamed or shortened a file below the mount.
             Err(_) => vec![compared],
         }
-    }
-
-    /// Lets the large files of a loaded image keep their places, even if the program has renamed them. Call this before the
-    /// first [`Versions::advance`].
-    pub fn identify(&mut self, mirror: &Mirror, loaded: &LoadedPages) {
-        let remaining = loaded.files.iter().filter(|(inode, _)| mirror.contents.contains_key(inode));
-        remaining.for_each(|(inode, file)| self.layout.identify(&file.path, (*inode, 0)));
-    }
-
-    /// Lets the next patch apply to the loaded version. Reads few pages.
-    pub fn set_loaded_parent(&mut self, mirror: &Mirror, loaded: &LoadedPages) {
-        let mut buffer = Vec::new();
-        let pages =
-            (0..loaded.size.min(self.size)).step_by(PAGE_BYTES).map(|start| start..self.size.min(start + PAGE));
-        let differs = |page: &Range<u64>| {
-            let read = || self.read(mirror, page, &mut buffer).ok().map(|()| hash_page(&buffer));
-            self.known_hash(mirror, page).or_else(read) != Some(loaded.hashes.get(page.start / PAGE))
-        };
-        let differences = pages.filter(differs).collect();
-        self.set_parent(loaded.size, differences);
-    }
-
-    /// Returns the hash of a page of the version, if it is exactly one page of a file.
-    fn known_hash(&self, mirror: &Mirror, page: &Range<u64>) -> Option<PageHash> {
-        let (bytes, Origin { file, shift }) = self.origins.get_key_value(&page.start)?;
-        let content = mirror.contents.get(file.as_ref()?)?;
-        let Range { start, end } = shifted(page, *shift);
-        let is_same = page.end <= bytes.end && start.is_multiple_of(PAGE) && end == content.size().min(start + PAGE);
-        content.pages.hash_at(start).filter(|_| is_same)
     }
 
     /// Lets the next patch apply to another version, which has `size` bytes and these [`Versions::differences`].
@@ -182,26 +178,61 @@ impl Versions {
         patch.finish()
     }
 
-    /// Writes the spool file of a patch.
+    /// Writes the spool file of a patch. Fails before it writes if that does not fit.
     pub fn write_patch(
         &self,
-        mirror: &Mirror,
+        mirror: &mut Mirror,
         patch: &Patch,
         target: &File,
         must_stop: &Limit<'_>,
     ) -> io::Result<()> {
-        let mut target = BufWriter::with_capacity(BUFFER_BYTES, target);
-        target.write_all(&patch_file_header(patch)?)?;
-        self.copy(mirror, patch.data(), must_stop, |bytes, _| target.write_all(bytes))?;
-        target.flush()
+        let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, target);
+        let header = patch_file_header(patch)?;
+        let mut header = header.as_slice();
+        self.spool(mirror, patch.data().collect(), target, must_stop, |bytes, _| {
+            buffered.write_all(std::mem::take(&mut header)).and_then(|()| buffered.write_all(bytes))
+        })?;
+        buffered.write_all(header).and_then(|()| buffered.flush())
     }
 
-    /// Writes the whole version, as a sparse file.
-    pub fn write_whole(&self, mirror: &Mirror, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
+    /// Works like [`Versions::write_patch`] for the whole version, which becomes a sparse file.
+    pub fn write_whole(&self, mirror: &mut Mirror, target: &File, must_stop: &Limit<'_>) -> io::Result<()> {
         target.set_len(self.size)?;
         let pages = |(bytes, _): (&Range<u64>, _)| bytes.start..bytes.end.next_multiple_of(PAGE).min(self.size);
-        let data: RangeSet<u64> = self.origins.iter().map(pages).collect();
-        self.copy(mirror, data.into_iter(), must_stop, |bytes, offset| target.write_all_at(bytes, offset))
+        let data = self.origins.iter().map(pages).collect::<RangeSet<u64>>().into_iter().collect();
+        self.spool(mirror, data, target, must_stop, |bytes, offset| target.write_all_at(bytes, offset))
+    }
+
+    /// Works like [`Versions::copy`] for the file `target`. The pages of a large one move out of the mirror, so that the disk
+    /// holds them once. A refilled mirror keeps them while there is room, for the next attempt.
+    fn spool(
+        &self,
+        mirror: &mut Mirror,
+        ranges: Vec<Range<u64>>,
+        target: &File,
+        must_stop: &Limit<'_>,
+        mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (length, reserve) = (ranges.iter().map(|bytes| bytes.end - bytes.start).sum::<u64>(), mirror.reserve());
+        let moves = length >= MOVED_BYTES_MIN && (!mirror.is_refilled() || reserve.room(target)? < length);
+        let freed = if moves { mirror.stored_bytes().saturating_sub(MOVE_STEP_BYTES) } else { 0 };
+        reserve.check(target, length.saturating_sub(freed))?;
+        let (mut written, mut unchecked) = (Vec::new(), 0);
+        for bytes in ranges.into_iter().flat_map(parts) {
+            self.copy(mirror, std::iter::once(bytes.clone()), must_stop, &mut take)?;
+            unchecked += bytes.end - bytes.start;
+            written.push(bytes);
+            if unchecked >= MOVE_STEP_BYTES {
+                let written = std::mem::take(&mut written).into_iter();
+                if moves {
+                    mirror.release(written.flat_map(|bytes| self.sources_of(bytes)));
+                }
+                // The program may have taken the room meanwhile.
+                reserve.check(target, BUFFER_BYTES as u64)?;
+                unchecked = 0;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the content of the spool file of a patch, or else of the whole version.
@@ -269,24 +300,6 @@ impl Versions {
                 None => self.layout.index().get(offset as usize..).unwrap_or_default().read_exact(place)?,
             }
         }
-        Ok(())
-    }
-
-    /// Takes those pages out of `changed` that have only moved out of a sidecar, and hashes those that are now in one.
-    fn skip_moved_pages(&mut self, mirror: &Mirror, changed: &mut RangeSet<u64>) -> io::Result<()> {
-        let mut known: HashMap<Range<u64>, PageHash> = std::mem::take(&mut self.in_sidecars).into_iter().collect();
-        let mut buffer = Vec::new();
-        let mut hash = |page: &Range<u64>| self.read(mirror, page, &mut buffer).map(|()| hash_page(&buffer));
-        for (page, known) in &mut known {
-            if changed.overlaps(page) && std::mem::replace(known, hash(page)?) == *known && page.end <= self.size {
-                changed.remove(page.clone());
-            }
-        }
-        let [main, ..] = mirror.files().map(|file| Some(file?.0));
-        let pages = self.origins.iter().filter(|(_, origin)| origin.file != main).map(|(page, _)| page);
-        let hashed =
-            pages.map(|page| Ok((page.clone(), known.get(page).map_or_else(|| hash(page), |known| Ok(*known))?)));
-        self.in_sidecars = hashed.collect::<io::Result<_>>()?;
         Ok(())
     }
 }

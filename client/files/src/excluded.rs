@@ -55,7 +55,11 @@ pub enum Parents {
 impl Excluded {
     /// Describes the entries at `path` that `selection` leaves out.
     pub fn new(path: &Path, selection: &Selection) -> Self {
-        Self { path: path.into(), selection: selection.without_links(), holder: sibling(path, ".", ".cairn-excluded") }
+        Self {
+            path: path.into(),
+            selection: selection.without_links(),
+            holder: sibling(path, ".", ".cairn-excluded"),
+        }
     }
 
     /// Finds the topmost excluded entries. The side files of a saved SQLite database stay with that database.
@@ -171,7 +175,13 @@ impl Merge<'_> {
         if self.moved.len() > before { sync(to) } else { Ok(()) }
     }
 
-    fn entry(&mut self, (old, is_folder): (&Path, bool), new: &Path, path: PathBuf, is_below: bool) -> io::Result<()> {
+    fn entry(
+        &mut self,
+        (old, is_folder): (&Path, bool),
+        new: &Path,
+        path: PathBuf,
+        is_below: bool,
+    ) -> io::Result<()> {
         let is_excluded = |is_folder| is_below || self.selection.excludes(path.as_os_str().as_bytes(), is_folder);
         match new.symlink_metadata().ok().map(|there| there.is_dir()) {
             Some(true) if is_folder => {

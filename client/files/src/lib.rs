@@ -15,6 +15,7 @@
 //! - [`replaced`]: keeps the content that it replaces; [`excluded`]: carries the entries that no version has over to the
 //!   new content;
 //! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete;
+//! - [`room`]: the free space that a copy may take;
 //! - `sibling`: the names of such markers and copies; `write_behind`: keeps the disk's queue short.
 //!
 //! `blocking` runs such work on a thread that does not outlive its caller, and [`abandonable`] on one that may.
@@ -27,6 +28,7 @@ pub mod fcntl;
 pub mod given;
 pub mod page_hashes;
 pub mod replaced;
+pub mod room;
 pub mod shared_map;
 pub mod sibling;
 pub mod source;
@@ -44,7 +46,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::fault::{Fault, FileFault};
-use rustix::fs::{CWD, RenameFlags, fstatvfs, renameat_with};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 pub use sibling::sibling;
@@ -83,14 +85,6 @@ pub fn taken(path: &Path) -> Fault {
         "choose another path; --force overwrites the file".to_owned()
     };
     Fault::invalid(format!("{} already exists", path.display()), hint)
-}
-
-/// Checks that the file system of `file` has `bytes` free. Filling it up to find out would harm its other users.
-pub fn check_room(file: &File, bytes: u64) -> io::Result<()> {
-    let disk = fstatvfs(file)?;
-    // Some file systems report no sizes.
-    let is_short = disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes;
-    if is_short { Err(Errno::NOSPC.into()) } else { Ok(()) }
 }
 
 /// Returns the directory that contains `path`.

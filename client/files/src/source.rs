@@ -10,7 +10,7 @@ use cairn_store::digest::Digest;
 use cairn_store::disk::{Allocation, Holes, SequentialFile};
 use rustix::fs::{OFlags, ioctl_ficlone};
 
-use crate::check_room;
+use crate::room::Reserve;
 
 pub use crate::{BUFFER_BYTES, Report};
 
@@ -40,6 +40,7 @@ pub struct SourceFile {
     path: PathBuf,
     file: File,
     stamp: Stamp,
+    reserve: Reserve,
 }
 
 impl SourceFile {
@@ -65,13 +66,13 @@ impl SourceFile {
         // Check the open file too, because the path may have been replaced in between.
         let opened = file.metadata().map_err(fault)?;
         regular(path, &opened)?;
-        Ok(Self { path: path.into(), file, stamp: Stamp::of(&opened) })
+        Ok(Self { path: path.into(), file, stamp: Stamp::of(&opened), reserve: Reserve::Usable })
     }
 
     /// Wraps a complete file that has no name. `folder` stands for it in messages.
     pub fn unnamed(file: File, folder: &Path) -> Result<Self, FileFault> {
         let written = file.metadata().map_err(|error| FileFault::new("read", folder, &error))?;
-        Ok(Self { path: folder.into(), file, stamp: Stamp::of(&written) })
+        Ok(Self { path: folder.into(), file, stamp: Stamp::of(&written), reserve: Reserve::Usable })
     }
 
     /// Returns the file's path.
@@ -121,6 +122,12 @@ impl SourceFile {
         std::fs::symlink_metadata(path).is_ok_and(|metadata| Stamp::of(&metadata) == self.stamp)
     }
 
+    /// Makes a copy through a buffer fail unless it leaves this reserve.
+    #[must_use]
+    pub fn leaving(self, reserve: Reserve) -> Self {
+        Self { reserve, ..self }
+    }
+
     /// Copies the content and its holes to `target`, as a reflink if the file system supports it and otherwise through
     /// a buffer. Fails if the file changes meanwhile.
     pub fn copy_to(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
@@ -153,7 +160,7 @@ impl SourceFile {
     fn copy_bytes(&self, target: &File, target_path: &Path, report: &mut Report<'_>) -> Result<(), Fault> {
         let write = |error: io::Error| FileFault::new("write to", target_path, &error);
         let allocation = Allocation::Known(Holes::of(&self.file, self.size()));
-        check_room(target, allocation.bytes(self.size())).map_err(write)?;
+        self.reserve.check(target, allocation.bytes(self.size())).map_err(write)?;
         // No direct IO: a save's copy is read at once, and never has to reach the disk if only a patch is kept.
         let out = SequentialFile::new(target.try_clone().map_err(write)?, 0);
         let mut out = out.with_holes(self.size(), allocation).map_err(write)?;

@@ -1,13 +1,16 @@
 //! Reads the state for the machine: looks at it, and takes cuts. The work runs on blocking threads.
 //!
 //! - `method`: the interface through which the host takes cuts, with or without a mount;
-//! - `cutter`: takes cuts; `series`: writes them into the spool; `side_file`: finds a file of the state that is not saved;
+//! - `cutter`: takes cuts; `series`: writes them into the spool; `history`: the two together;
+//! - `hash_file`: keeps the hashes of the last cut for the next start; `side_file`: finds a file of the state that is not saved;
 //! - `mounted`: takes the cuts of `--capture mount` and `--sync` instead; `staged`: a version that is ready to be saved;
 //! - `log_thread`: takes those of a commit log, and sends them; `lasting_writer`: finds a process that would fail a move;
 //! - `copy`: copies the state into the spool without a cut; `sqlite`: snapshots of databases for such a copy.
 
 pub(crate) mod copy;
 pub(crate) mod cutter;
+mod hash_file;
+mod history;
 mod lasting_writer;
 pub(crate) mod log_thread;
 pub(crate) mod method;
@@ -27,6 +30,7 @@ use std::time::Duration;
 use cairn_client_agent::host::Fingerprint;
 use cairn_client_agent::machine::{Capture, Cut, Look, OtherWriter, Writer};
 use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Recheck, Survey, find_writer};
+use cairn_client_files::room::Reserve;
 use cairn_client_files::tree::image::Index;
 use cairn_client_guard::pauser::{CurrentPauser, Pauser};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -37,11 +41,14 @@ use cairn_client_requests::load::NewestVersion;
 use cairn_client_requests::save::{InMemory, SaveOptions, SaveOutcome, Source};
 use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::state::UNREADABLE;
 use cutter::{CaptureSetup, CutRequest, Cutter};
-use series::{Series, Staging};
+use history::CutHistory;
+use series::Series;
 use side_file::SideFiles;
 use staged::{Content, Staged};
 
@@ -49,6 +56,8 @@ use staged::{Content, Staged};
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 /// Largest directory whose first version is a tar stream, in bytes. The first image after a tar stream is sent whole.
 const FIRST_TAR_BYTES_MAX: u64 = 64 << 20;
+/// Longest time for which an exit waits for the hashes to be stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of different warnings about the state that are logged.
 const WARNINGS_MAX: usize = 64;
 
@@ -59,19 +68,13 @@ pub(crate) struct StateReader {
     pauser: CurrentPauser,
     known: Mutex<KnownFiles>,
     history: Mutex<Arc<CutHistory>>,
+    /// The end of the last ownership's history.
+    ending: Mutex<Option<JoinHandle<()>>>,
     /// Whether the cluster is known to store patches and images.
     takes_patches: AtomicBool,
     side_files: Mutex<SideFiles>,
     /// The warnings that have been logged.
     warned: Mutex<BTreeSet<String>>,
-}
-
-/// The earlier cuts, on which the next one builds. A thread that writes to the spool holds these locks meanwhile.
-#[derive(Debug, Default)]
-struct CutHistory {
-    cutter: Mutex<Cutter>,
-    /// Locked after the cutter.
-    series: Mutex<Series>,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +93,10 @@ struct KnownFiles {
     launched: Option<Duration>,
     /// Whether the command was seen to write the state itself, so that it is no mere client of the program.
     is_own_writer: bool,
+    /// Whether the last stop has left the hashes of the files, and no command or load has followed.
+    has_stored_hashes: bool,
+    /// Whether no command has run during the last cut or since.
+    is_cut_final: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -111,6 +118,7 @@ impl StateReader {
             pauser: CurrentPauser::default(),
             known: Mutex::default(),
             history: Mutex::default(),
+            ending: Mutex::default(),
             takes_patches: AtomicBool::default(),
             side_files: Mutex::default(),
             warned: Mutex::default(),
@@ -162,8 +170,25 @@ impl StateReader {
         let _ = blocking(move |_| lock(&history.series).set_loaded(&source, loaded)).await;
     }
 
+    /// Takes the hashes that the last agent has stored. No page may have been hashed yet.
+    pub(super) async fn take_stored_hashes(self: &Arc<Self>) {
+        let state = self.setup.state.clone();
+        let taken = blocking(move |_| hash_file::take(&state).zip(state.kind())).await;
+        let has_mirror = matches!(self.setup.capture, Capture::Auto | Capture::Pause) && !self.setup.has_snapshot;
+        if let Some((stored, kind)) = taken.ok().flatten().filter(|_| has_mirror) {
+            lock(&self.known).has_stored_hashes = true;
+            self.with_series(move |series| series.set_stored(kind, stored)).await;
+        }
+    }
+
+    /// Returns whether the first cut can find the changes since the last stop without reading the files.
+    pub(super) fn has_stored_hashes(&self) -> bool {
+        lock(&self.known).has_stored_hashes
+    }
+
     /// Records that the next cut does not follow the last one that was saved.
     pub(super) async fn end_series(self: &Arc<Self>) {
+        lock(&self.known).has_stored_hashes = false;
         self.with_series(|series| *series = Series::default()).await;
     }
 
@@ -183,10 +208,14 @@ impl StateReader {
         let source =
             (has_closed_version && self.setup.capture == Capture::Auto).then(|| self.setup.state.source()).flatten();
         let handles = Handles::of(&[]);
-        lock(&self.known).launched.get_or_insert(Moment::now().since_boot());
-        // The command has not mapped any file yet.
-        lock(&self.known).synced_at = handles.at;
-        let earlier = Arc::clone(&lock(&self.known).inspected);
+        let earlier = {
+            let mut known = lock(&self.known);
+            known.launched.get_or_insert(Moment::now().since_boot());
+            (known.has_stored_hashes, known.is_cut_final) = (false, false);
+            // The command has not mapped any file yet.
+            known.synced_at = handles.at;
+            Arc::clone(&known.inspected)
+        };
         let surveyed = blocking(move |_| source.map(|source| earlier.again(&source, &handles, false).closed())).await;
         lock(&self.known).newest = Arc::new(surveyed.ok().flatten().unwrap_or_default());
     }
@@ -204,6 +233,30 @@ impl StateReader {
     pub(super) fn forget_cuts(&self) {
         let history = std::mem::take(&mut *lock(&self.history));
         tokio::task::spawn_blocking(move || drop(history));
+    }
+
+    /// Works like [`StateReader::forget_cuts`]. If the command has ended and its files are saved, first stores their hashes.
+    pub(super) fn end_ownership(&self) {
+        let (history, state) = (std::mem::take(&mut *lock(&self.history)), self.setup.state.clone());
+        let is_final = std::mem::take(&mut lock(&self.known).is_cut_final) && self.setup.damage.check().is_ok();
+        *lock(&self.ending) = Some(tokio::task::spawn_blocking(move || {
+            if let Some(bytes) = is_final.then(|| history.encode_hashes()).flatten() {
+                hash_file::write(&state, &bytes);
+            }
+        }));
+    }
+
+    /// Waits until those hashes are stored.
+    pub(super) async fn until_stored(&self) {
+        let Some(ending) = lock(&self.ending).take() else { return };
+        // Without them, the next start only takes longer.
+        let _ = timeout(STORE_TIMEOUT, ending).await;
+    }
+
+    /// Frees the mirror's space after a save, in the background.
+    pub(super) fn release_saved(&self) {
+        let history = self.history();
+        tokio::task::spawn_blocking(move || history.release());
     }
 
     /// Looks at the state. With `is_for_save`, a save may follow. Returns `None` if there is no state.
@@ -310,6 +363,7 @@ impl StateReader {
                 Ok(_) if is_cancelled() => Cut::Interrupted,
                 Ok(survey) => {
                     let mut known = lock(&reader.known);
+                    known.is_cut_final = !reader.setup.may_be_running(pauser.as_deref());
                     known.inspected = Arc::new(survey);
                     Cut::Taken(known.inspected.open(&known.newest))
                 }
@@ -334,14 +388,8 @@ impl StateReader {
     ) -> Result<Staged, Fault> {
         let takes_patches = self.takes_patches(node).await;
         let reader = Arc::clone(self);
-        let staged = blocking(move |is_cancelled| {
-            let (setup, history) = (&reader.setup, reader.history());
-            let mut cutter = lock(&history.cutter);
-            let spool = setup.spool.for_mirror_in(&cutter.dir);
-            let needs_pause = cutter.has_paused || setup.capture == Capture::Pause;
-            let staging = Staging { spool, damage: &setup.damage, takes_patches, needs_pause, is_cancelled };
-            lock(&history.series).stage(cutter.mirror()?, &staging, newest)
-        });
+        let staged =
+            blocking(move |is_cancelled| reader.history().stage(&reader.setup, takes_patches, newest, is_cancelled));
         staged.await?.inspect(|staged| self.warn(&staged.warnings))
     }
 
@@ -389,7 +437,9 @@ impl StateReader {
         let kind = if path.is_dir() { Kind::Tree } else { Kind::File };
         let source = cut::Source { path: path.into(), kind, selection: selection.clone() };
         let spool = blocking(move |_| area.for_copies(1, &source).clone()).await?;
-        copy::stage(&spool, path, selection, may_be_open).await
+        let is_running = self.setup.may_be_running(self.pauser.get().as_deref());
+        copy::stage(&spool, if is_running { Reserve::Kept } else { Reserve::Usable }, path, selection, may_be_open)
+            .await
     }
 
     /// Copies the output of the snapshot command into the spool. Also returns whether it is empty.

@@ -75,7 +75,10 @@ impl Carrier {
         match self.excluded.put_back(parents).as_deref() {
             Ok([first, others @ ..]) if !self.has_reported.swap(true, Ordering::Relaxed) => {
                 let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-                tracing::warn!("carried the excluded entry {}{more} over to the new state at {path}", first.display());
+                tracing::warn!(
+                    "carried the excluded entry {}{more} over to the new state at {path}",
+                    first.display()
+                );
             }
             Ok(_) => {}
             Err(error) => tracing::warn!("cannot move the excluded entries back into {path}: {}", Cause(error)),

@@ -127,6 +127,7 @@ pub async fn run_agent(
         hangs,
         times_avoided: AtomicU64::default(),
     });
+    context.reader.take_stored_hashes().await;
     let method = method::choose(Arc::clone(&context));
     let status = StatusReporter::new(
         home.spool.dir(),
@@ -181,6 +182,7 @@ pub async fn run_agent(
     // A load that was cancelled has left the excluded entries waiting.
     host.carrier.end_load();
     mark_copy(&host).await;
+    host.context.reader.until_stored().await;
     match exit {
         Exit::Done => Ok(End::Done),
         Exit::NodeReplaced => Ok(End::NodeReplaced),

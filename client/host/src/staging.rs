@@ -103,7 +103,7 @@ fn fits_only_beside(bytes: u64, in_spool: u64, beside: u64) -> bool {
 }
 
 /// Returns the number of bytes that can be written into `dir`.
-pub(super) fn free_bytes(dir: &Path) -> u64 {
+fn free_bytes(dir: &Path) -> u64 {
     let writable = statvfs(dir).ok().filter(|disk| !disk.f_flag.contains(StatVfsMountFlags::RDONLY));
     writable.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }

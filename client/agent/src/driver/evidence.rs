@@ -61,7 +61,11 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
         Some(own) => own == size,
         None => !is_overtaken_by_cut(mark.as_ref(), name, seen),
     };
-    let needs_digest = newest.is_some_and(|(_, size)| copy.is_some() || may_match(size)) && !host.has_log();
+    // Such files continue without a digest, and the save before the start compares them.
+    let is_left_here = |(mark, seen): (&Mark, &Seen)| mark.is_saved(print, seen) && mark.is_current(seen);
+    let is_known = host.has_stored_hashes() && mark.as_ref().zip(seen).is_some_and(is_left_here);
+    let needs_digest =
+        newest.is_some_and(|(_, size)| copy.is_some() || !is_known && may_match(size)) && !host.has_log();
     let digest = if needs_digest { agent.digest(print).await } else { None };
     let is_identified = |copy: &Mark| digest.is_some() && (digest == copy.digest || digest == newest.unzip().0);
     // Damage on the disk leaves the fingerprint as it is. Such a copy must not be offered as unsaved work.

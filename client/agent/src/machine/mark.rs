@@ -118,7 +118,7 @@ impl Mark {
     }
 
     /// Returns whether no other node has owned the name since the mark was written.
-    pub(super) fn is_current(&self, seen: &Seen) -> bool {
+    pub(crate) fn is_current(&self, seen: &Seen) -> bool {
         let same = self.epoch == seen.epoch && (seen.ours || seen.owner.is_none());
         same || self.claiming && self.epoch.next() == seen.epoch && seen.ours
     }

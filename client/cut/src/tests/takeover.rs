@@ -16,11 +16,12 @@ fn take_over(world: &mut World) -> Arc<LoadedPages> {
     let index = Index::read(&mut world.saved.as_slice(), size).ok();
     let loaded = Arc::new(LoadedPages::find(&source, (Digest::of(&world.saved), size), hashes, index.as_ref()));
     world.versions = Versions::new(index.as_ref());
-    world.mirror = Mirror::new(source, tempfile::tempfile().unwrap()).continuing(Some(Arc::clone(&loaded)));
+    world.mirror = Mirror::new(source, tempfile::tempfile().unwrap());
+    world.mirror.continue_from(Arc::clone(&loaded));
     loaded
 }
 
-fn save_first(world: &mut World, loaded: &LoadedPages) -> Patch {
+pub(super) fn save_first(world: &mut World, loaded: &LoadedPages) -> Patch {
     world.cut().unwrap();
     world.versions.identify(&world.mirror, loaded);
     world.versions.advance(&mut world.mirror).unwrap();
@@ -28,7 +29,7 @@ fn save_first(world: &mut World, loaded: &LoadedPages) -> Patch {
     world.save()
 }
 
-fn distinct_pages(bytes: u32) -> Vec<u8> {
+pub(super) fn distinct_pages(bytes: u32) -> Vec<u8> {
     (0..bytes / 4).flat_map(u32::to_le_bytes).collect()
 }
 
@@ -61,17 +62,6 @@ fn new_owner_copies_and_sends_only_the_changed_page_of_a_renamed_file() {
     open(&world.at("c")).unwrap().write_all_at(b"new", 20_000).unwrap();
     assert_eq!(world.read_settled(), 4096);
     assert_eq!(save_first(&mut world, &loaded).data_bytes(), 2 * 4096, "the other page is the index");
-}
-
-#[test]
-fn whole_version_fails_if_an_absent_page_has_changed_since_the_cut() {
-    let mut world = World::new(Kind::File);
-    fs::write(world.at(""), distinct_pages(300_000)).unwrap();
-    let loaded = take_over(&mut world);
-    assert_eq!(save_first(&mut world, &loaded).edits(), []);
-    assert!(!world.mirror.has_missed_page());
-    open(&world.at("")).unwrap().write_all_at(b"new", 20_000).unwrap();
-    assert!(world.versions.to_bytes(&world.mirror, None).is_err() && world.mirror.has_missed_page());
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! - An SQLite database, on its own or anywhere in the directory, becomes a snapshot with all transactions committed
 //!   before it. Its sidecar files are omitted. A database gets here only if no cut could be taken.
 //!
-//! The copy fails if any other file changes meanwhile.
+//! The copy fails if any other file changes meanwhile, and before it begins if it does not fit.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -14,6 +14,8 @@ use std::path::Path;
 
 use cairn_client_agent::machine::Writer;
 use cairn_client_cut::{Handles, Source, Survey};
+use cairn_client_files::BUFFER_BYTES;
+use cairn_client_files::room::Reserve;
 use cairn_client_files::source::SourceFile;
 use cairn_client_files::sqlite::is_database;
 use cairn_client_files::tree::{Selection, describe_file, pack_with};
@@ -31,13 +33,15 @@ use super::staged::{Content, Staged};
 /// Unless `may_be_open`, it fails if a process has a file other than a database open for writing.
 pub(crate) async fn stage(
     spool: &Spool,
+    reserve: Reserve,
     path: &Path,
     selection: &Selection,
     may_be_open: bool,
 ) -> Result<Staged, Fault> {
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
-    let stager = Stager { spool: spool.clone(), selection: selection.clone(), runtime: Handle::current(), stop };
+    let stager =
+        Stager { spool: spool.clone(), reserve, selection: selection.clone(), runtime: Handle::current(), stop };
     let path = path.to_owned();
     let staged = spawn_blocking(move || stager.stage(&path, may_be_open)).await;
     staged.unwrap_or_else(|error| Err(FileFault::other(format!("cannot copy the state: {error}")).into()))
@@ -45,6 +49,7 @@ pub(crate) async fn stage(
 
 struct Stager {
     spool: Spool,
+    reserve: Reserve,
     selection: Selection,
     runtime: Handle,
     /// Cancelled when the copy is no longer needed.
@@ -62,6 +67,9 @@ impl Stager {
         if before.is_partial() {
             source.check_levels()?;
         }
+        if there.is_dir() || before.has_database() {
+            self.check_room(&source)?;
+        }
         let hashes = before.hash_mapped(&source);
         let staged = if there.is_dir() { self.folder(path, before.has_database()) } else { self.file(path) }?;
         let after = survey();
@@ -77,8 +85,16 @@ impl Stager {
         Err(FileFault::other(message).hint("wait: the state is saved once no process writes to it").into())
     }
 
+    /// Checks that the data of the state fits into the spool. Another single file is checked only if it cannot be cloned.
+    fn check_room(&self, source: &Source) -> Result<(), FileFault> {
+        let check =
+            |spool: File| self.reserve.check(&spool, source.data_above(self.reserve.room(&spool)?).unwrap_or(0));
+        let dir = self.spool.dir();
+        File::open(dir).and_then(check).map_err(|error| FileFault::new("write to", dir, &error))
+    }
+
     fn file(&self, path: &Path) -> Result<Staged, Fault> {
-        let source = SourceFile::open_no_follow(path)?;
+        let source = SourceFile::open_no_follow(path)?.leaving(self.reserve);
         let mut warnings = Vec::new();
         let attributes = Some(describe_file(source.file(), path, &mut warnings)?);
         if let Some(snapshot) = self.snapshot(path, source.file())? {
@@ -102,7 +118,15 @@ impl Stager {
             let opened = snapshot.file().try_clone();
             Ok(Some(opened.map_err(|error| FileFault::new("read", snapshot.path(), &error))?))
         };
-        let report = &mut |_| self.check_cancelled();
+        let mut checked = 0;
+        let report = &mut |written: u64| {
+            // The program may take the room meanwhile.
+            if written >= checked {
+                self.reserve.check(target.file(), 1)?;
+                checked = written + BUFFER_BYTES as u64;
+            }
+            self.check_cancelled()
+        };
         let warnings = pack_with(path, &self.selection, target.file(), target.path(), report, &mut snapshot)?;
         Staged::new(target, Kind::Tree, None, warnings)
     }

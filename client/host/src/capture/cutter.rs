@@ -1,6 +1,6 @@
 //! Takes cuts of the state. All of it blocks.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::sleep;
@@ -14,18 +14,16 @@ use cairn_client_guard::pauser::{PausedTime, Pauser};
 use cairn_client_mount::SizeLimit;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_protocol::fault::{Cause, Fault, FileFault};
-use rustix::io::Errno;
 
 use crate::damage::Damage;
-use crate::staging::{StagingArea, free_bytes};
+use crate::staging::StagingArea;
 use crate::state::StatePath;
 
 /// Reading ahead is repeated while it copies more than this many bytes, for at most this many rounds.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 const AHEAD_ROUNDS_MAX: u32 = 3;
-/// Time for which no mirror is begun after the spool was too small for one, unless it gains this many free bytes.
-const NO_ROOM_WAIT: Duration = Duration::from_secs(60);
-const NO_ROOM_GAIN_BYTES: u64 = 1 << 20;
+/// Number of copies of the state that the directory of a mirror should have room for: a full mirror, and a whole version.
+const MIRROR_COPIES: u64 = 2;
 /// Attempts to find a database without a journal between two writes, and the delays between them.
 const UNJOURNALED_TRIES: u32 = 32;
 const UNJOURNALED_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(1), Duration::from_millis(20));
@@ -51,6 +49,13 @@ pub(crate) struct CaptureSetup {
     pub(crate) size_limit: Option<SizeLimit>,
 }
 
+impl CaptureSetup {
+    /// Returns whether the application may be running, given the current means to pause it.
+    pub(crate) fn may_be_running(&self, pauser: Option<&Pauser>) -> bool {
+        !self.has_command || pauser.is_some()
+    }
+}
+
 /// The cuts of one ownership.
 #[derive(Debug, Default)]
 pub(crate) struct Cutter {
@@ -61,8 +66,8 @@ pub(crate) struct Cutter {
     was_spool_lost: bool,
     /// The last cut. It is in the mirror until the next one is begun.
     last: Option<Fingerprint>,
-    /// The time at which the spool was last too small, and its free bytes then.
-    no_room: Option<(Instant, u64)>,
+    /// Whether no scan has followed the last cut that was staged.
+    pub(crate) is_staged: bool,
     /// The time at which the state was last read.
     pub(crate) read_at: Option<Instant>,
     /// Whether a cut has needed a pause.
@@ -115,7 +120,7 @@ pub(crate) struct CutRequest<'a> {
     pub(crate) pause: bool,
     /// The files at the last look.
     pub(crate) inspected: &'a Survey,
-    /// The version from which the state was loaded, unless a cut has been staged since.
+    /// The version on which the agent has started, unless a cut has been staged since.
     pub(crate) loaded: Option<Arc<LoadedPages>>,
     pub(crate) is_cancelled: &'a Limit<'a>,
 }
@@ -131,43 +136,45 @@ impl Cutter {
             source.check_entries()?;
         }
         let may_return = self.was_spool_lost && !setup.spool.is_spool_lost();
-        let mirror = self
-            .mirror
-            .take()
-            .filter(|mirror| *mirror.source() == source && !may_return && !mirror.has_missed_page());
+        let mirror = self.mirror.take().filter(|mirror| *mirror.source() == source && !may_return);
         if mirror.is_none() {
             self.was_spool_lost = setup.spool.is_spool_lost();
-            self.dir = setup.spool.for_copies(2, &source).dir().into();
+            self.dir = setup.spool.for_copies(MIRROR_COPIES, &source).dir().into();
         }
-        let dir = &self.dir;
-        if self
-            .no_room
-            .is_some_and(|(at, free)| at.elapsed() < NO_ROOM_WAIT && free_bytes(dir) < free + NO_ROOM_GAIN_BYTES)
-        {
-            return Err(request.explain(Dropped::Store(Errno::NOSPC.into()), dir));
-        }
+        let dir = &self.dir.clone();
         let mut mirror = match mirror {
             Some(mirror) => mirror,
             None => new_mirror(dir, source, request).map_err(|error| request.explain(Dropped::Store(error), dir))?,
         };
-        if setup.has_command && request.pauser.is_none() {
+        request.loaded.iter().for_each(|loaded| mirror.continue_from(Arc::clone(loaded)));
+        mirror.set_running(setup.may_be_running(request.pauser));
+        if !setup.may_be_running(request.pauser) {
             mirror.distrust_stamps();
         }
         let last = self.last.take();
-        self.read_at = Some(Instant::now());
+        (self.read_at, self.is_staged) = (Some(Instant::now()), false);
         let result = request.update(&mut mirror, last, paused);
         self.has_paused |= result.is_ok() && request.pause;
         let survey = mirror.survey().clone();
         self.last = result.is_ok().then(|| mirror.fingerprint());
-        // A full spool needs the mirror's space for a plain copy.
-        self.mirror = (!matches!(result, Err(CutFailure::Scan(Dropped::Store(_))))).then_some(mirror);
-        self.no_room = self.mirror.is_none().then(|| (Instant::now(), free_bytes(dir)));
+        self.mirror = Some(mirror);
+        match &result {
+            Err(CutFailure::Scan(Dropped::Store(error))) if is_full(error) => self.free_space(setup),
+            Err(CutFailure::Scan(Dropped::Store(_))) => self.mirror = None,
+            _ => {}
+        }
         match result {
             Ok(()) => Ok(survey),
             Err(_) if is_cancelled() => Err(Uncut::Interrupted),
             Err(CutFailure::Scan(dropped)) => Err(request.explain(dropped, dir)),
             Err(CutFailure::Pause(end)) => Err(Uncut::of_pause(end, setup)),
         }
+    }
+
+    /// Frees the mirror's space after a save has not fitted. The next mirror is new only if another directory has more room.
+    pub(crate) fn free_space(&mut self, setup: &CaptureSetup) {
+        self.mirror.iter_mut().for_each(Mirror::release_all);
+        self.mirror.take_if(|mirror| setup.spool.for_copies(MIRROR_COPIES, mirror.source()).dir() != self.dir);
     }
 
     /// Returns the fingerprint of the cut that was just taken.
@@ -201,6 +208,7 @@ impl CutRequest<'_> {
         last: Option<Fingerprint>,
         paused: &mut Duration,
     ) -> Result<(), CutFailure> {
+        mirror.check_room(self.inspected).map_err(|error| CutFailure::Scan(Dropped::Store(error)))?;
         let needs_no_scan = self.pause
             && self.pauser.is_some()
             && last.is_some()
@@ -213,7 +221,6 @@ impl CutRequest<'_> {
         if !needs_no_scan {
             self.read_ahead(mirror).map_err(CutFailure::Scan)?;
         }
-        mirror.check_room().map_err(|error| CutFailure::Scan(Dropped::Store(error)))?;
         // If the state still equals the last cut, that cut is current.
         if needs_no_scan || last != Some(mirror.fingerprint()) { self.cut(mirror, paused) } else { Ok(()) }
     }
@@ -289,7 +296,7 @@ impl CutRequest<'_> {
             }
             Dropped::Stopped => return Uncut::of_pause(PauseEnd::Expired, self.setup),
             Dropped::Store(error) => format!(
-                "{} cannot take two copies of the state: {}; free some disk space",
+                "{} cannot take the unsaved changes: {}; free some disk space, or give the node another disk",
                 dir.display(),
                 Cause(&error)
             ),
@@ -300,5 +307,9 @@ impl CutRequest<'_> {
 
 /// Creates a mirror in a private file without a name in `dir`. It vanishes with this process.
 fn new_mirror(dir: &Path, source: Source, request: &CutRequest<'_>) -> io::Result<Mirror> {
-    Ok(Mirror::new(source, tempfile::tempfile_in(dir)?).sharing(request.inspected).continuing(request.loaded.clone()))
+    Ok(Mirror::new(source, tempfile::tempfile_in(dir)?).sharing(request.inspected))
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

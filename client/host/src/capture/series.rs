@@ -4,7 +4,7 @@
 //! changes of both. The node refuses a patch unless the newest version has the digest that it names (R21).
 //!
 //! If the newest version is not one of these cuts, as after a takeover, the cut is compared with that version. The hashes
-//! that its load has left spare reading it again.
+//! that its load or the last stop has left spare reading it again.
 
 use std::io;
 use std::sync::Arc;
@@ -41,13 +41,16 @@ pub(super) struct Series {
     /// `None` until the first cut is staged, and while a directory is saved as a tar stream.
     versions: Option<Versions>,
     parent: Parent,
-    /// The version from which the state was loaded, until the next cut is staged.
+    /// The version on which the agent has started, until the next cut is staged.
     pub(super) loaded: Option<Arc<LoadedPages>>,
     /// The index of that version and the time at which its files were durable, until the next cut is staged.
     durable: Option<(Index, Duration)>,
     /// The number of cuts that were staged.
     staged: u64,
     failures: u32,
+    form: Form,
+    /// Whether the last cut has missed an absent page.
+    has_missed: bool,
     /// Whether [`Series::inherit`] was called.
     pub(super) has_inherited: bool,
 }
@@ -62,6 +65,16 @@ enum Parent {
     Known(Digest, u64),
     /// None, because a save has failed. The next one is whole.
     None,
+}
+
+/// The form in which the last cut of a mirror was staged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Form {
+    /// Whole, as the next one will be.
+    #[default]
+    AlwaysWhole,
+    Whole,
+    Patch,
 }
 
 /// The circumstances in which a cut is staged.
@@ -107,6 +120,34 @@ impl Series {
         self.durable = index.zip(Some(durable_at));
     }
 
+    /// Continues from the version that the last run has left.
+    pub(super) fn set_stored(&mut self, kind: Kind, stored: LoadedPages) {
+        self.loaded = Some(Arc::new(stored));
+        // A directory inherits its layout from the node.
+        if kind == Kind::File {
+            self.begin();
+        }
+    }
+
+    /// Encodes the hashes of the cut in `mirror` for the next run, if the newest version has that cut.
+    pub(super) fn encode_hashes(&mut self, mirror: &mut Mirror) -> Option<Vec<u8>> {
+        let (Parent::Known(digest, size), Some(versions)) = (self.parent, &mut self.versions) else { return None };
+        // A cut that equals the one before is not staged.
+        versions.advance(mirror).ok()?;
+        let is_saved = versions.is_saved() && versions.size() == size && self.form != Form::AlwaysWhole;
+        is_saved.then(|| LoadedPages::encode(mirror, versions, digest)).flatten()
+    }
+
+    /// Frees the space of the staged cut in `mirror`, if that is saved. A mirror that was refilled stays so until a patch
+    /// suffices again.
+    pub(super) fn release(&self, mirror: &mut Mirror) {
+        let expects_patch = self.form == Form::Patch || self.form == Form::Whole && !mirror.is_refilled();
+        let is_saved = |versions: &&Versions| versions.is_saved() && matches!(self.parent, Parent::Known(..));
+        if let Some(versions) = self.versions.as_ref().filter(is_saved).filter(|_| expects_patch) {
+            versions.release(mirror);
+        }
+    }
+
     /// Makes the next cut be compared with the bytes of the newest version.
     pub(super) fn verify_next(&mut self) {
         self.parent = Parent::Unread;
@@ -133,13 +174,19 @@ impl Series {
         let Staging { spool, damage, takes_patches, needs_pause, is_cancelled } = *staging;
         let (target, Source { path, kind, .. }) = (spool.writer()?, mirror.source().clone());
         let failed = |error| FileFault::new("write to", target.path(), &error);
-        self.staged += 1;
+        (self.staged, self.form) = (self.staged + 1, Form::AlwaysWhole);
+        mirror.take_missed();
         let is_tar = kind == Kind::Tree && !(takes_patches && (needs_pause || self.is_begun()));
         let patched = match is_tar {
             true => mirror.write_tree(target.file(), is_cancelled).map(|()| None),
             false => self.write(mirror, &target, staging, newest),
         };
-        if patched.is_err() && mirror.has_missed_page() {
+        let had_missed = std::mem::replace(&mut self.has_missed, patched.is_err() && mirror.take_missed());
+        if self.has_missed {
+            // A patch needs few absent pages, so another cut usually suffices.
+            if had_missed || self.form != Form::Patch {
+                mirror.refill();
+            }
             return Err(Error::new(Code::Conflict, format!("{} has changed since its cut", path.display())).into());
         }
         let patched = patched.map_err(failed)?;
@@ -149,6 +196,8 @@ impl Series {
         }
         mirror.sync_source().map_err(|error| damage.report(&error))?;
         sync_folder_of(&path)?;
+        // An unchanged cut is not saved.
+        self.release(mirror);
         let whole = Staged {
             number: (!is_tar).then_some(self.staged),
             ..Staged::new(target, kind, attributes, mirror.take_warnings())?
@@ -250,6 +299,11 @@ impl Series {
             self.parent = Handle::current().block_on(compared).unwrap_or(Parent::Unread);
         }
         let patch = patch_of(versions, self.parent).filter(|_| may_patch);
+        self.form = match &patch {
+            Some(_) => Form::Patch,
+            None if may_patch => Form::Whole,
+            None => Form::AlwaysWhole,
+        };
         match &patch {
             Some(patch) => versions.write_patch(mirror, patch, target.file(), staging.is_cancelled)?,
             None => versions.write_whole(mirror, target.file(), staging.is_cancelled)?,

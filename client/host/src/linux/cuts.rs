@@ -34,7 +34,7 @@ impl<W: Workload> StateCapture for LinuxHost<'_, W> {
     }
 
     fn end_ownership(&self) {
-        self.context.reader.forget_cuts();
+        self.context.reader.end_ownership();
         self.damage.end_ownership();
     }
 

@@ -64,6 +64,10 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         if W::OUTLIVES_AGENT || self.volatile.exists() { None } else { self.state.digest().await }
     }
 
+    fn has_stored_hashes(&self) -> bool {
+        self.context.reader.has_stored_hashes()
+    }
+
     async fn is_as_loaded(&self) -> bool {
         self.state.is_as_loaded().await
     }

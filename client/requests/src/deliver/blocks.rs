@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock, PoisonError};
 
 use cairn_client_files::atomic_file::{AtomicFile, AtomicFolder};
 use cairn_client_files::replaced::Replaced;
-use cairn_client_files::tree::image;
-use cairn_client_files::{check_room, tree};
+use cairn_client_files::room::Reserve;
+use cairn_client_files::tree::{self, image};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::disk::{Allocation, Holes, SequentialFile};
 use cairn_store::segment::Kind;
@@ -50,7 +50,8 @@ impl Shape {
         let known = self.holes.get().map(|holes| holes.cut(offset..self.range.end()));
         let allocation = known.map_or(Allocation::Guessed, Allocation::Known);
         let file = part.file()?;
-        check_room(file, allocation.bytes(length))
+        Reserve::Usable
+            .check(file, allocation.bytes(length))
             .and_then(|()| SequentialFile::new(file.try_clone()?, 0).with_holes(length, allocation))
             .map_err(|error| part.failed(&error))
     }

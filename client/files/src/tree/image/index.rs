@@ -83,7 +83,7 @@ impl Run {
     }
 
     /// Returns the bytes of a file of `size` bytes.
-    pub(crate) fn bytes(&self, size: u64) -> Range<u64> {
+    pub fn bytes(&self, size: u64) -> Range<u64> {
         self.page * PAGE..size.min(self.pages().end * PAGE)
     }
 

@@ -37,7 +37,7 @@ impl World {
     }
 
     pub(super) async fn stage(&self) -> Result<Staged, Fault> {
-        stage(&self.spool, &self.state(), &Selection::default(), false).await
+        stage(&self.spool, Reserve::Kept, &self.state(), &Selection::default(), false).await
     }
 
     /// Stages the state once it has no writers. A child that another test is starting keeps this process's files open
@@ -70,7 +70,7 @@ async fn open_file_is_copied_only_if_it_may_be_open() {
     let writer = File::create(world.state()).unwrap();
     fs::write(world.state(), "ten bytes.").unwrap();
     assert!(world.stage().await.is_err());
-    let staged = stage(&world.spool, &world.state(), &Selection::default(), true).await.unwrap();
+    let staged = stage(&world.spool, Reserve::Kept, &world.state(), &Selection::default(), true).await.unwrap();
     assert_eq!((staged.size, staged.kind), (10, Kind::File));
     assert_eq!(fs::read(file_of(&staged)).unwrap(), b"ten bytes.");
     drop((writer, staged));

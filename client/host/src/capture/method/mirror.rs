@@ -49,7 +49,7 @@ impl CaptureMethod for ByMirror {
     }
 
     async fn save(&self, client: &Client, options: SaveOptions<Staged>) -> Result<SaveOutcome, Fault> {
-        self.context.reader.save(client, options).await
+        self.context.reader.save(client, options).await.inspect(|_| self.context.reader.release_saved())
     }
 
     fn syncs_at_save(&self) -> bool {

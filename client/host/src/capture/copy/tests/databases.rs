@@ -34,7 +34,7 @@ async fn database_without_a_commit_is_staged_empty() {
     File::create(world.state()).unwrap();
     for first in ["", "begin; create table entry (number integer)"] {
         database.execute_batch(first).unwrap();
-        let staged = stage(&world.spool, &world.state(), &Selection::default(), true).await.unwrap();
+        let staged = stage(&world.spool, Reserve::Kept, &world.state(), &Selection::default(), true).await.unwrap();
         let copy = rusqlite::Connection::open(file_of(&staged)).unwrap();
         let tables: u64 = copy.query_row("select count(*) from sqlite_schema", [], |row| row.get(0)).unwrap();
         assert_eq!(tables, 0);
