@@ -17,6 +17,7 @@ use std::os::unix::fs::FileExt;
 
 use cairn_client_files::parts;
 use cairn_client_files::sqlite::{PAGE_BYTES_MAX, is_page_size};
+pub(crate) use log::Commits;
 pub use log::position::LogPosition;
 use rangemap::RangeMap;
 
@@ -62,8 +63,14 @@ pub(crate) struct Folded {
 }
 
 impl Folded {
-    /// Works like [`fold`] for a database of `size` bytes, and writes nothing.
-    pub(crate) fn of(size: u64, journal: Option<&impl Sidecar>, log: Option<&impl Sidecar>) -> io::Result<Self> {
+    /// Works like [`fold`] for a database of `size` bytes, and writes nothing. `known` spares reading the frames that the
+    /// previous call has read.
+    pub(crate) fn of(
+        size: u64,
+        journal: Option<&impl Sidecar>,
+        log: Option<&impl Sidecar>,
+        known: &mut Commits,
+    ) -> io::Result<Self> {
         let whole = (size > 0).then_some((0..size, (DatabaseFile::Main, 0)));
         let mut database = Self { size, parts: whole.into_iter().collect() };
         // Sidecars beside an empty file are left over from a deleted database.
@@ -71,7 +78,7 @@ impl Folded {
             journal::roll_back(&mut database, journal)?;
         }
         if let Some(log) = log.filter(|_| database.size > 0) {
-            log::apply(&mut database, log)?;
+            log::apply(&mut database, log, known)?;
         }
         Ok(database)
     }
@@ -89,7 +96,7 @@ impl Folded {
 pub fn fold(database: &File, journal: Option<&File>, log: Option<&File>) -> io::Result<()> {
     let [journal, log] = [journal, log].map(|file| file.map(|file| file.metadata().map(|there| (file, there.len()))));
     let (journal, log) = (journal.transpose()?, log.transpose()?);
-    let folded = Folded::of(database.metadata()?.len(), journal.as_ref(), log.as_ref())?;
+    let folded = Folded::of(database.metadata()?.len(), journal.as_ref(), log.as_ref(), &mut Commits::default())?;
     // The journal may shorten the file before the log extends it.
     database.set_len(folded.parts.gaps(&(0..folded.size)).next().map_or(folded.size, |zeros| zeros.start))?;
     database.set_len(folded.size)?;

@@ -27,7 +27,7 @@ use super::stamp::{self, FileStamp, Inode, await_tick};
 use super::store::Store;
 use super::survey::Survey;
 use crate::fold::LogPosition;
-use cairn_client_files::sqlite::{JOURNAL, is_database, is_in_unjournaled_write};
+use cairn_client_files::sqlite::{JOURNAL, LOG, is_database, is_in_unjournaled_write};
 use cairn_client_files::tree::walk::open_root;
 use cairn_client_files::tree::{Accounts, Attributes, Extended, Found};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -296,8 +296,12 @@ impl Mirror {
             content.used = scan.handles.use_after(stamp.inode, content.used);
             return Ok(());
         }
+        // Reading ahead renews the position in a database's log. If that was lost, the pause would read the whole file.
+        let needs_position =
+            || content.is_database && LogPosition::is_followed(&self.path_of(found.path), stamp.size);
         if let Some(used) = own_use.filter(|_| scan.is_ahead && !is_audited && content.has_few_changes(stamp))
             && !stamp.is_settled(scan.handles.at, true)
+            && !needs_position()
         {
             // The pause must read this file in any case. Its changed hash ensures that there is a pause.
             (content.used, content.is_settled, content.hash) = (used, false, 0);
@@ -312,8 +316,8 @@ impl Mirror {
         if is_skipped {
             content.used = scan.handles.use_after(stamp.inode, content.used);
             // The next round of the log overwrites an old position sooner.
-            if content.log.is_some() && !scan.is_ahead {
-                let now = LogPosition::read(&path, &file, None).map(|(now, _)| Box::new(now));
+            if content.is_database && content.log.is_some() && !scan.is_ahead {
+                let now = LogPosition::read(&path, &file, content.log.as_deref()).map(|(now, _)| Box::new(now));
                 content.log = now.filter(|_| has_stamp(&file, stamp)).or(content.log.take());
             }
             return Ok(());
@@ -355,9 +359,13 @@ impl Mirror {
         must_stop: &Limit<'_>,
     ) -> Result<u64, Dropped> {
         let earlier = content.log.take();
-        let follows_log = content.is_database && content.used.is_open() && !content.hides_changes;
-        let log = follows_log.then(|| LogPosition::read(&self.path_of(found.path), file, earlier.as_deref()));
-        let (log, written) = log.flatten().unzip();
+        let is_log = || found.path.strip_suffix(LOG.as_bytes()).is_some_and(|path| self.survey.has_database_at(path));
+        let log = match content.used.is_open() && !content.hides_changes {
+            true if content.is_database => LogPosition::read(&self.path_of(found.path), file, earlier.as_deref()),
+            true if is_log() => LogPosition::read_log(file, earlier.as_deref()),
+            _ => None,
+        };
+        let (log, written) = log.unzip();
         let known = (FileStamp::of(&found.stat), written.flatten());
         let copying = self.copying(content);
         let read = content.read((&mut self.store, copying), file, known, &mut self.reader, must_stop);

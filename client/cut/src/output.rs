@@ -185,7 +185,8 @@ impl Mirror {
         }
         for entry in changed {
             // A store between the read and the sync has left no trace. All later ones change the stamp.
-            if let Some(content) = self.contents.get_mut(&entry.stamp.inode).filter(|content| !content.is_database) {
+            let may_be_mapped = |content: &&mut Box<Content>| !content.is_database && content.log.is_none();
+            if let Some(content) = self.contents.get_mut(&entry.stamp.inode).filter(may_be_mapped) {
                 content.distrust();
             }
         }

@@ -122,7 +122,11 @@ impl Survey {
 
     /// Returns whether `path` is the shared-memory index of a database, which holds no data of its own.
     pub(super) fn is_index(&self, path: &[u8]) -> bool {
-        path.strip_suffix(INDEX.as_bytes()).is_some_and(|database| self.databases.contains(database))
+        path.strip_suffix(INDEX.as_bytes()).is_some_and(|database| self.has_database_at(database))
+    }
+
+    pub(super) fn has_database_at(&self, path: &[u8]) -> bool {
+        self.databases.contains(path)
     }
 
     /// Returns the same files, as if all of them were closed.

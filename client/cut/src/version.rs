@@ -24,7 +24,7 @@ use super::joint_commit::Journals;
 use super::mirror::{Limit, Mirror};
 use super::output::check_needed;
 use super::stamp::Inode;
-use crate::fold::{DatabaseFile, Folded, Sidecar};
+use crate::fold::{Commits, DatabaseFile, Folded, Sidecar};
 use cairn_client_files::page_hashes::PageHash;
 use cairn_client_files::tree::image::{Index, Layout, PAGE};
 use cairn_client_files::{BUFFER_BYTES, parts};
@@ -74,6 +74,8 @@ pub struct Versions {
     layout: Layout<FileKey>,
     /// The hashes of the pages that come from the sidecars of a database. Most of them later move to the database.
     in_sidecars: Vec<(Range<u64>, PageHash)>,
+    /// The frames of a database's log.
+    commits: Commits,
     journals: Journals,
     /// The journals whose last byte is left out.
     uncommitted: BTreeSet<Inode>,
@@ -90,6 +92,7 @@ impl Versions {
             unsaved,
             layout: earlier.map_or_else(Layout::new, Layout::of),
             in_sidecars,
+            commits: Commits::default(),
             journals,
             uncommitted,
         }
@@ -108,7 +111,7 @@ impl Versions {
         }
         let changes = mirror.contents.iter_mut().map(|(inode, content)| (Some(*inode), content.pages.take_changes()));
         let changes: SourceChanges = changes.collect();
-        let (size, origins) = map_file(mirror)?;
+        let (size, origins) = map_file(mirror, &mut self.commits)?;
         let mut changed = compare(&self.origins, &origins, &changes);
         (self.size, self.origins) = (size, origins);
         self.skip_moved_pages(mirror, &mut changed);
@@ -305,11 +308,11 @@ impl Versions {
 }
 
 /// Returns the size and the origins of a single file. The sidecars of an SQLite database are folded into it.
-fn map_file(mirror: &Mirror) -> io::Result<(u64, Origins)> {
+fn map_file(mirror: &Mirror, commits: &mut Commits) -> io::Result<(u64, Origins)> {
     let files @ [main, journal, log] = mirror.files();
     let (_, main) = main.ok_or(ErrorKind::NotFound)?;
     let [journal, log] = [journal, log].map(|file| Some(Mirrored(mirror, file.filter(|_| main.is_database)?.0)));
-    let folded = Folded::of(main.size(), journal.as_ref(), log.as_ref())?;
+    let folded = Folded::of(main.size(), journal.as_ref(), log.as_ref(), commits)?;
     let data: RangeSet<u64> = data_in(&main.extents).collect();
     let mut origins = Origins::new();
     for (bytes, (file, shift)) in folded.parts {

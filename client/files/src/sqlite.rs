@@ -36,7 +36,8 @@ pub const SHARED_BYTES: Range<u32> = PENDING_BYTE + 2..PENDING_BYTE + 512;
 pub(crate) const SIDECARS: [&str; 3] = [JOURNAL, LOG, INDEX];
 /// Suffix of a rollback journal.
 pub const JOURNAL: &str = "-journal";
-const LOG: &str = "-wal";
+/// Suffix of a write-ahead log.
+pub const LOG: &str = "-wal";
 /// Suffix of the index of a write-ahead log, which SQLite can always rebuild.
 pub const INDEX: &str = "-shm";
 /// Suffix of a super-journal, which several databases share during a commit. Nine more characters follow it.

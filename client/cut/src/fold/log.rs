@@ -6,8 +6,10 @@
 //! ```
 //!
 //! Each checksum continues the previous one. SQLite reuses the file from its start with a new salt, so the log ends
-//! at the first frame with another salt or a wrong checksum.
+//! at the first frame with another salt or a wrong checksum. Within such a *round*, a committed frame never changes, so a
+//! reader continues after the last one that it has verified.
 
+mod counter;
 pub(super) mod position;
 
 use std::io::{self, ErrorKind};
@@ -23,7 +25,7 @@ const HEADER_SUMMED_BYTES: usize = 24;
 const FRAME_SUMMED_BYTES: usize = 8;
 
 /// A running checksum.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Checksum {
     /// The byte order that the log's magic selects.
     is_big_endian: bool,
@@ -50,15 +52,20 @@ struct Log<'a> {
     header_checksum: Checksum,
 }
 
-/// The end of a transaction.
-struct Commit {
-    /// Offset of the first byte after its last frame.
-    end: u64,
-    /// Size of the database after it, in pages.
-    pages: u32,
-    /// The header of its last frame.
-    header: [u32; 6],
+/// The committed frames of one round, all of which were verified.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Commits {
+    /// The checksum of the log's header, which identifies the round.
+    round: Checksum,
+    /// The page number of each frame.
+    pages: Vec<u32>,
+    /// The number of frames up to the end of each transaction.
+    ends: Vec<usize>,
+    /// The offset and the header of the last frame. Its checksum also covers all earlier ones.
+    last: Option<(u64, FrameHeader)>,
 }
+
+type FrameHeader = [u32; 6];
 
 impl<'a> Log<'a> {
     fn open(file: &'a dyn Sidecar) -> io::Result<Option<Self>> {
@@ -88,44 +95,59 @@ impl<'a> Log<'a> {
         FRAME_HEADER_BYTES + self.page_bytes as usize
     }
 
-    /// Returns the offsets of the frames that start before `end`.
-    fn offsets(&self, end: u64) -> impl Iterator<Item = u64> {
-        (HEADER_BYTES as u64..end).step_by(self.frame_bytes())
+    /// Returns the offset of the frame that has `earlier` frames before it.
+    fn offset_of(&self, earlier: usize) -> u64 {
+        HEADER_BYTES as u64 + earlier as u64 * self.frame_bytes() as u64
     }
 
-    /// Verifies the frames, and returns the last commit among the valid ones. Adds their page numbers to `found`.
-    fn last_commit(&self, found: &mut Vec<u32>) -> io::Result<Option<Commit>> {
-        let mut frame = vec![0; self.frame_bytes()];
-        let mut checksum = self.header_checksum;
-        let mut last = None;
-        for offset in self.offsets(self.file.size()) {
+    fn header_at(&self, offset: u64) -> Option<FrameHeader> {
+        let mut header = [0; FRAME_HEADER_BYTES];
+        read(self.file, &mut header, offset).ok()?.then(|| numbers(&header))
+    }
+
+    /// Returns whether the log still begins with these commits.
+    fn continues(&self, commits: &Commits) -> bool {
+        commits.round == self.header_checksum
+            && commits.last.is_none_or(|(at, last)| self.header_at(at) == Some(last))
+    }
+
+    /// Verifies the frames, except those of the `earlier` commits if the log continues them.
+    fn commits(&self, earlier: Commits) -> io::Result<Commits> {
+        let none = || Commits { round: self.header_checksum, ..Commits::default() };
+        let mut commits = if self.continues(&earlier) { earlier } else { none() };
+        let sums = commits.last.map_or(self.header_checksum.sums, |(_, [.., first, second])| [first, second]);
+        let (mut checksum, mut frame) = (Checksum { sums, ..self.header_checksum }, vec![0; self.frame_bytes()]);
+        loop {
+            let offset = self.offset_of(commits.pages.len());
             if !read(self.file, &mut frame, offset)? {
                 break;
             }
-            let header = numbers::<6>(&frame);
-            let [number, pages, salt @ .., first, second] = header;
+            let header @ [number, pages, salt @ .., first, second] = numbers::<6>(&frame);
             checksum.add(frame.get(..FRAME_SUMMED_BYTES).unwrap_or_default());
             checksum.add(content(&frame));
             if number == 0 || salt != self.salt || checksum.sums != [first, second] {
                 break;
             }
-            found.push(number);
+            commits.pages.push(number);
             if pages > 0 {
-                last = Some(Commit { end: offset + frame.len() as u64, pages, header });
+                commits.ends.push(commits.pages.len());
+                commits.last = Some((offset, header));
             }
         }
-        Ok(last)
+        commits.pages.truncate(commits.ends.last().copied().unwrap_or(0));
+        Ok(commits)
     }
 }
 
-/// Applies all committed frames to `database`, and gives it the size of the last commit.
-pub(super) fn apply(database: &mut Folded, log: &dyn Sidecar) -> io::Result<()> {
+/// Applies all committed frames to `database`, and gives it the size of the last commit. `known` has the commits of the
+/// previous call, and gets those of this one.
+pub(super) fn apply(database: &mut Folded, log: &dyn Sidecar, known: &mut Commits) -> io::Result<()> {
     let Some(log) = Log::open(log)? else { return Ok(()) };
-    let mut numbers = Vec::new();
-    let Some(commit) = log.last_commit(&mut numbers)? else { return Ok(()) };
-    let mut pages = Pages::resize(database, log.page_bytes, commit.pages, commit.end)?;
-    for (offset, number) in log.offsets(commit.end).zip(numbers) {
-        pages.replace(number, DatabaseFile::Log, offset + FRAME_HEADER_BYTES as u64);
+    *known = log.commits(std::mem::take(known))?;
+    let Some((_, [_, count, ..])) = known.last else { return Ok(()) };
+    let mut pages = Pages::resize(database, log.page_bytes, count, log.offset_of(known.pages.len()))?;
+    for (earlier, number) in known.pages.iter().enumerate() {
+        pages.replace(*number, DatabaseFile::Log, log.offset_of(earlier) + FRAME_HEADER_BYTES as u64);
     }
     Ok(())
 }

@@ -28,11 +28,36 @@ fn update(first: u32, count: u32) -> String {
     format!("update t set b = randomblob(3000) where (id * 37 + {first}) % {ROWS} < {count};")
 }
 
+/// Returns whether the mirror has the bytes of the database and of its log.
 fn is_mirrored(world: &World) -> bool {
-    let (inode, content) = world.mirror.files()[0].unwrap();
-    let mut mirrored = vec![0; content.size() as usize];
-    CutFiles::read(&world.mirror, inode, &mut mirrored, 0).unwrap();
-    mirrored == fs::read(world.at("")).unwrap()
+    world.mirror.files().into_iter().zip(world.mirror.source().files()).all(|(file, path)| {
+        let Some((inode, content)) = file else { return !path.exists() };
+        let mut mirrored = vec![0; content.size() as usize];
+        CutFiles::read(&world.mirror, inode, &mut mirrored, 0).unwrap();
+        mirrored == fs::read(path).unwrap()
+    })
+}
+
+/// Returns whether the last cut has read the whole database.
+fn has_read_whole(world: &World) -> bool {
+    let (_, content) = world.mirror.files()[0].unwrap();
+    content.read_whole_at == content.read_at
+}
+
+/// Returns a mirrored database whose rounds all have `frames` transactions, and fill the log's file.
+fn database_with_equal_rounds(frames: u32) -> (World, Connection) {
+    let (mut world, live) = database();
+    live.execute_batch(&format!("pragma wal_checkpoint(truncate); pragma wal_autocheckpoint = {frames}")).unwrap();
+    change_rows(&live, 0..5);
+    world.cut().unwrap();
+    (world, live)
+}
+
+/// Changes one page in each transaction.
+fn change_rows(live: &Connection, rows: std::ops::Range<u32>) {
+    rows.for_each(|row| {
+        live.execute_batch(&format!("update t set b = randomblob(3000) where id = {row} + 1")).unwrap()
+    });
 }
 
 fn statement() -> impl Strategy<Value = String> {
@@ -94,4 +119,34 @@ fn page_that_the_log_does_not_have_is_read_only_by_the_audit() {
     world.mirror.audit_after = Duration::ZERO;
     world.mirror.read_ahead(&Handles::of(&[getpid()]), NEVER).unwrap();
     assert!(is_mirrored(&world));
+}
+
+#[test]
+fn round_that_fills_the_log_is_followed() {
+    let (mut world, live) = database_with_equal_rounds(30);
+    for first in (5..200).step_by(7) {
+        change_rows(&live, first..first + 7);
+        world.cut().unwrap();
+        assert!(is_mirrored(&world) && !has_read_whole(&world), "after row {first}");
+    }
+}
+
+#[test]
+fn round_that_is_cut_off_after_a_commit_is_not_followed() {
+    let (mut world, live) = database_with_equal_rounds(30);
+    live.execute_batch(&format!("pragma journal_size_limit = {}", 32 + 20 * 4120)).unwrap();
+    change_rows(&live, 5..32);
+    world.cut().unwrap();
+    assert!(is_mirrored(&world) && has_read_whole(&world));
+}
+
+#[test]
+fn lost_position_is_regained_before_the_pause() {
+    let (mut world, live) = database_with_equal_rounds(30);
+    change_rows(&live, 5..100);
+    world.mirror.read_ahead(&Handles::of(&[getpid()]), NEVER).unwrap();
+    assert!(has_read_whole(&world));
+    change_rows(&live, 100..101);
+    world.cut().unwrap();
+    assert!(is_mirrored(&world) && !has_read_whole(&world));
 }

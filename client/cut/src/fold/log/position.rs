@@ -1,4 +1,4 @@
-//! Finds the pages of a database that checkpoints may have written, so that the others need not be read again.
+//! Finds the bytes of a database and of its log that SQLite may have written, so that the others need not be read again.
 //!
 //! In WAL mode, SQLite writes only pages of its log into the database file. It then reuses the log from the start, with
 //! the next salt. The frames of the previous round stay readable until the new round reaches them:
@@ -7,7 +7,9 @@
 //! | current round | previous round: seen frames | last frame seen | unseen frames | older rounds |
 //! ```
 //!
-//! No frame was missed as long as the last one that was seen is still there. In any other case the result is `None`.
+//! No frame was missed as long as the last one that was seen is still there, and the round ends before the file does. If it
+//! reaches the end, `journal_size_limit` may have cut frames off. The file must then have as many commits as the log's
+//! index has counted. In any other case the result is `None`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,7 +20,8 @@ use cairn_client_files::sqlite::{has_header, sidecars};
 use cairn_store::disk::open_regular;
 use rangemap::RangeSet;
 
-use super::{FRAME_HEADER_BYTES, HEADER_BYTES, Log, Sidecar, numbers, read};
+use super::counter::Counter;
+use super::{Commits, HEADER_BYTES, Log};
 
 /// A database is simply read again unless it is this many times as large as its log.
 const SIZE_RATIO_MIN: u64 = 4;
@@ -28,46 +31,93 @@ const SIZE_RATIO_MIN: u64 = 4;
 pub struct LogPosition {
     salt: [u32; 2],
     page_bytes: u32,
-    /// The numbers of their pages.
+    commits: Commits,
+    /// The frames after those. A later transaction may replace them.
+    rest: Frames,
+    /// The number of transactions that the index had counted before this round.
+    counted_before: Option<u32>,
+}
+
+/// Consecutive frames of one round, whose checksums are ignored. After a rollback to a savepoint, SQLite can commit frames
+/// that have neither a salt nor a checksum, and a checkpoint still writes them and all later ones.
+#[derive(Debug, Default)]
+struct Frames {
     pages: BTreeSet<u32>,
-    /// The offset and the header of the last committed one. Its checksum also covers all earlier frames.
-    last: Option<(u64, [u32; 6])>,
+    /// The number of those that end a transaction.
+    commits: usize,
+    /// The offset after the last one.
+    end: u64,
 }
 
 impl LogPosition {
+    /// Returns whether a database of `size` bytes has a log that is worth following.
+    pub(crate) fn is_followed(path: &Path, size: u64) -> bool {
+        let [_journal, log, _index] = sidecars(path);
+        log.metadata().is_ok_and(|log| (HEADER_BYTES as u64..=size / SIZE_RATIO_MIN).contains(&log.len()))
+    }
+
     /// Reads the log of the `database` at `path`. Also returns the bytes that SQLite may have written to the database
     /// since an `earlier` position, if they are known. The database may be in use.
     pub fn read(path: &Path, database: &File, earlier: Option<&Self>) -> Option<(Self, Option<RangeSet<u64>>)> {
-        let [_journal, log, _index] = sidecars(path);
-        let file = open_regular(&log).ok().filter(|_| has_header(database))?;
-        let file = (&file, file.metadata().ok()?.len());
-        if file.size().saturating_mul(SIZE_RATIO_MIN) > database.metadata().ok()?.len() {
-            return None;
-        }
+        let [_journal, log, index] = sidecars(path);
+        let is_followed = has_header(database) && Self::is_followed(path, database.metadata().ok()?.len());
+        let file = is_followed.then(|| open_regular(&log).ok()).flatten()?;
+        // The index comes first, so that the log has all frames that it counts.
+        Self::compare(&file, Counter::read(&index), earlier, |earlier, now, log| {
+            let unseen = earlier.unseen_pages(now, log)?;
+            let pages = earlier.pages().chain(&unseen).chain(now.pages());
+            Some(pages.map(|page| now.bytes_of(*page)).collect())
+        })
+    }
+
+    /// Works like [`LogPosition::read`] for the bytes of the log itself, which is `file`.
+    pub(crate) fn read_log(file: &File, earlier: Option<&Self>) -> Option<(Self, Option<RangeSet<u64>>)> {
+        Self::compare(file, None, earlier, |earlier, now, log| {
+            // SQLite may be in the middle of the next frame's header.
+            let appended = log.offset_of(earlier.commits.pages.len())..now.rest.end + log.frame_bytes() as u64;
+            log.continues(&earlier.commits).then(|| RangeSet::from_iter([appended]))
+        })
+    }
+
+    fn compare(
+        file: &File,
+        counter: Option<Counter>,
+        earlier: Option<&Self>,
+        written: impl FnOnce(&Self, &Self, &Log<'_>) -> Option<RangeSet<u64>>,
+    ) -> Option<(Self, Option<RangeSet<u64>>)> {
+        let file = (file, file.metadata().ok()?.len());
         let log = Log::open(&file).ok()??;
-        let mut valid = Vec::new();
-        let commit = log.last_commit(&mut valid).ok()?;
-        let last = commit.map(|commit| (commit.end - log.frame_bytes() as u64, commit.header));
-        // A later transaction may replace the frames after the last commit.
-        let (mut pages, _) = pages_of_round(&log, log.salt, last.map_or(HEADER_BYTES as u64, |(offset, _)| offset))?;
-        pages.extend(valid);
-        let now = Self { salt: log.salt, page_bytes: log.page_bytes, pages, last };
-        let written = earlier.and_then(|earlier| {
-            let unseen = earlier.unseen_pages(&log)?;
-            Some(earlier.pages.iter().chain(&unseen).chain(&now.pages).map(|page| now.bytes_of(*page)).collect())
+        let commits = log.commits(earlier.map(|earlier| earlier.commits.clone()).unwrap_or_default()).ok()?;
+        let counted = counter.filter(|counter| counter.salt == log.salt && counter.frames <= commits.pages.len());
+        let counted_before = counted.map(|Counter { transactions, frames, .. }| {
+            transactions.wrapping_sub(commits.ends.partition_point(|end| *end <= frames) as u32)
         });
+        let now = Self {
+            salt: log.salt,
+            page_bytes: log.page_bytes,
+            rest: Frames::read(&log, log.salt, commits.pages.len())?,
+            commits,
+            counted_before: counted_before.or_else(|| earlier.filter(|it| it.salt == log.salt)?.counted_before),
+        };
+        let written = earlier.and_then(|earlier| written(earlier, &now, &log));
         // A new round may have overwritten frames before they were read.
         (Log::open(&file).ok()??.salt == now.salt).then_some((now, written))
     }
 
-    /// Returns the pages that were added after this position to its round, if `log` is in that round or the next one.
-    fn unseen_pages(&self, log: &Log<'_>) -> Option<BTreeSet<u32>> {
-        let ([own, _], [current, _], (last, header)) = (self.salt, log.salt, self.last?);
-        let (pages, reaches_end) = pages_of_round(log, self.salt, last)?;
-        // The file may have been truncated in the middle of an earlier round.
-        let is_complete = log.salt == self.salt || current == own.wrapping_add(1) && !reaches_end;
+    fn pages(&self) -> impl Iterator<Item = &u32> {
+        self.commits.pages.iter().chain(&self.rest.pages)
+    }
+
+    /// Returns the pages that were added after this position to its round, if `now` is in that round or the next one.
+    fn unseen_pages(&self, now: &Self, log: &Log<'_>) -> Option<BTreeSet<u32>> {
+        let ([own, _], [current, _], (last, header)) = (self.salt, now.salt, self.commits.last?);
+        let unseen = Frames::read(log, self.salt, self.commits.pages.len())?;
+        let counted = self.counted_before.zip(now.counted_before).map(|(own, next)| next.wrapping_sub(own) as usize);
+        let has_all_frames = unseen.end + log.frame_bytes() as u64 <= log.file.size()
+            || unseen.end == log.file.size() && counted == Some(self.commits.ends.len() + unseen.commits);
+        let is_complete = now.salt == self.salt || current == own.wrapping_add(1) && has_all_frames;
         // The last frame is checked only now, because the next round may be overwriting the frames meanwhile.
-        (is_complete && log.page_bytes == self.page_bytes && header_at(log.file, last)? == header).then_some(pages)
+        (is_complete && now.page_bytes == self.page_bytes && log.header_at(last)? == header).then_some(unseen.pages)
     }
 
     /// Returns the bytes of a page. The first page has number 1.
@@ -77,24 +127,19 @@ impl LogPosition {
     }
 }
 
-/// Returns the pages of the round with this salt from `offset` on, and whether that round reaches the end of the file.
-///
-/// Checksums are ignored. After a rollback to a savepoint, SQLite can commit frames that have neither a salt nor a
-/// checksum, and a checkpoint still writes them and all later ones.
-fn pages_of_round(log: &Log<'_>, salt: [u32; 2], offset: u64) -> Option<(BTreeSet<u32>, bool)> {
-    let mut pages = BTreeSet::new();
-    let last = log.file.size().saturating_sub(log.frame_bytes() as u64);
-    for offset in (offset..=last).step_by(log.frame_bytes()) {
-        let [number, _, found @ .., _, _] = header_at(log.file, offset)?;
-        if found != salt && found != [0, 0] {
-            return Some((pages, false));
+impl Frames {
+    /// Reads the frames of the round with this salt, except the first `skipped` ones.
+    fn read(log: &Log<'_>, salt: [u32; 2], skipped: usize) -> Option<Self> {
+        let mut frames = Self { end: log.offset_of(skipped), ..Self::default() };
+        while frames.end + log.frame_bytes() as u64 <= log.file.size() {
+            let [number, pages, found @ .., _, _] = log.header_at(frames.end)?;
+            if found != salt && found != [0, 0] {
+                break;
+            }
+            frames.pages.extend(Some(number).filter(|number| *number > 0));
+            frames.commits += usize::from(pages > 0);
+            frames.end += log.frame_bytes() as u64;
         }
-        pages.extend(Some(number).filter(|number| *number > 0));
+        Some(frames)
     }
-    Some((pages, true))
-}
-
-fn header_at(log: &dyn Sidecar, offset: u64) -> Option<[u32; 6]> {
-    let mut header = [0; FRAME_HEADER_BYTES];
-    read(log, &mut header, offset).ok()?.then(|| numbers(&header))
 }
