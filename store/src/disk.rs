@@ -14,6 +14,7 @@
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file
 //! <dir>/segments/00…ff/<copy-id>.toc    its description and block table
 //! <dir>/segments/<stack>.base, .patches the bytes of patched copies, which have a `.toc` but no `.seg`
+//! <dir>/segments/<stack>.units          a cache of the checksums of a large base
 //! <dir>/segments/<stack>.tail           left by 0.3.0: marks patches whose copies have no `.toc`
 //! <dir>/segments/<id>.journal           recent small copies whose files are not durable yet
 //! <dir>/segments/<log>.<n>.commits      the records of a commit log
@@ -88,7 +89,9 @@ pub use read::{OpenCopy, is_unreadable};
 pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use spool::Ticket;
-pub use stack::{Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, Unpublished};
+pub use stack::{
+    Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, UnitsWriter, Unpublished,
+};
 pub use system::{Appender, FileSystem, Names, NewFile, Overwriter};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};

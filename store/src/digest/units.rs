@@ -27,6 +27,16 @@ impl Units {
         units
     }
 
+    /// Decodes the result of [`Units::encode`] for the block with this index and `length`.
+    pub(crate) fn decode(index: u64, length: usize, values: [Checksum; UNITS]) -> Self {
+        Self { offset: index.saturating_mul(BLOCK_BYTES as u64), values, count: length.div_ceil(UNIT_BYTES) }
+    }
+
+    /// Returns a value for each unit that a whole block has.
+    pub(crate) fn encode(&self) -> &[u8] {
+        self.values.as_flattened()
+    }
+
     /// Returns whether a unit has these bytes.
     pub(crate) fn matches(&self, unit: usize, bytes: &[u8]) -> bool {
         self.values.get(unit) == Some(&self.hash(unit, bytes))

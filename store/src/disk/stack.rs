@@ -3,6 +3,7 @@
 //! ```text
 //! <stack>.base      the plain bytes of an earlier version
 //! <stack>.patches   record 0: the base's block table │ pages, record │ pages, record │ …
+//! <stack>.units     a cache of checksums, for a large base
 //! <copy>.toc        names the stack and one record
 //! ```
 //!
@@ -16,11 +17,13 @@
 //!
 //! - `record`: the format. `layout`: the place of each page of one version. `content`: reads a patched copy.
 //! - `writer`: appends a patch. `registry`: the copies and the writer of each stack. `cache`: its memory.
+//! - `base_units`: spares the writer reading whole blocks.
 //! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
 //! - `tail`: reads the notes that 0.3.0 wrote in place of a `.toc`. `noted`: converts their copies.
 //! - `usage`: measures the stacks. `scratch`: the buffers that all writers share.
 //! - `extents`: lets another process read a patched copy.
 
+mod base_units;
 mod cache;
 mod content;
 mod extents;
@@ -41,6 +44,7 @@ use std::io::{self, ErrorKind};
 
 use serde::{Deserialize, Serialize};
 
+pub use base_units::UnitsWriter;
 pub use content::PatchedCopy;
 pub use extents::Extents;
 pub(super) use noted::Notes;

@@ -1,8 +1,11 @@
-//! Looks after the stacks of patches: finds the copies that share damage, compacts, and removes unused stacks.
+//! Looks after the stacks of patches: finds the copies that share damage, compacts, removes unused stacks, and
+//! stores the checksums of their bases.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
+
+use cairn_store::id::StackId;
 
 use crate::core::Core;
 use crate::env::{Disk, is_transient};
@@ -56,6 +59,21 @@ async fn pass(core: &Core) -> io::Result<()> {
             }
             Err(error) => return Err(error),
         }
+    }
+    // They are only a cache, and a patch finds any damage by itself.
+    if let Some(stack) = disk.next_without_units()
+        && let Err(error) = store_units(core, stack).await
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(%stack, %error, "failed to store the checksums of a base");
+    }
+    Ok(())
+}
+
+async fn store_units(core: &Core, stack: StackId) -> io::Result<()> {
+    let mut writer = Some(core.env.on_disk(move |disk| disk.begin_units(stack)).await?);
+    while let Some(unfinished) = writer.filter(|_| !core.stop.is_set() && !core.storage.space.is_low()) {
+        writer = core.env.on_disk(move |disk| disk.continue_units(unfinished)).await?;
     }
     Ok(())
 }

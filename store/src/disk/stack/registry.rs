@@ -39,6 +39,7 @@ struct Stacks {
     /// The stacks that may have lost their last user.
     released: BTreeSet<StackId>,
     due: BTreeSet<StackId>,
+    without_units: BTreeSet<StackId>,
     /// Size up to which a stack is never due, in bytes.
     grace: u64,
     /// The damage that nobody has taken yet. Its copies are listed when it is taken.
@@ -57,6 +58,8 @@ struct Stack {
     is_closed: bool,
     /// Whether its copies are being checked for damage.
     is_being_checked: bool,
+    /// Whether a writer has missed the checksums of its base's units.
+    has_requested_units: bool,
 }
 
 /// The right to append to a stack. It also keeps the stack from being removed.
@@ -129,6 +132,7 @@ impl Registry {
         let mut stacks = self.lock();
         stacks.all.remove(&stack);
         stacks.due.remove(&stack);
+        stacks.without_units.remove(&stack);
         stacks.caches.remove(stack);
     }
 
@@ -166,6 +170,18 @@ impl Registry {
     /// Takes the oldest stack that is due.
     pub(super) fn take_due(&self) -> Option<StackId> {
         self.lock().due.pop_first()
+    }
+
+    /// Queues a stack for the checksums of its units, unless that has happened before.
+    pub(super) fn request_units(&self, id: StackId) {
+        let mut stacks = self.lock();
+        if stacks.all.get_mut(&id).is_some_and(|stack| !std::mem::replace(&mut stack.has_requested_units, true)) {
+            stacks.without_units.insert(id);
+        }
+    }
+
+    pub(super) fn take_without_units(&self) -> Option<StackId> {
+        self.lock().without_units.pop_first()
     }
 
     pub(super) fn set_grace(&self, bytes: u64) {

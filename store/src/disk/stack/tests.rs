@@ -1,5 +1,6 @@
 //! Tests of stacks on the real file system.
 
+mod base_units;
 mod notes;
 
 use std::fs::{self, File, Permissions};

@@ -12,6 +12,10 @@ use crate::id::{CopyId, StackId};
 const BASE: &str = "base";
 /// Extension of a stack's patches.
 const PATCHES: &str = "patches";
+/// Extension of the checksums of its base's units.
+const UNITS: &str = "units";
+/// Extension of such a file that is being written.
+const UNITS_DRAFT: &str = "units.tmp";
 /// Extension of the file that marks a stack's tail.
 const TAIL: &str = "tail";
 /// Extension of such a file that is being written.
@@ -26,6 +30,14 @@ impl Disk {
     /// Returns the path of a stack's patches.
     pub fn patches(&self, stack: StackId) -> PathBuf {
         self.segments().join(format!("{stack}.{PATCHES}"))
+    }
+
+    pub(super) fn units(&self, stack: StackId) -> PathBuf {
+        self.segments().join(format!("{stack}.{UNITS}"))
+    }
+
+    pub(super) fn units_draft(&self, stack: StackId) -> PathBuf {
+        self.segments().join(format!("{stack}.{UNITS_DRAFT}"))
     }
 
     /// Returns the path of the file that marks a stack's tail.
@@ -43,7 +55,8 @@ impl Disk {
         let mut stacks = Vec::new();
         for name in self.files.list(&folder).map_err(at(&folder))? {
             let name = name.map_err(at(&folder))?;
-            let Some((id, BASE | PATCHES | TAIL | TAIL_DRAFT)) = name.to_str().and_then(|name| name.split_once('.'))
+            let Some((id, BASE | PATCHES | UNITS | UNITS_DRAFT | TAIL | TAIL_DRAFT)) =
+                name.to_str().and_then(|name| name.split_once('.'))
             else {
                 continue;
             };
@@ -63,6 +76,8 @@ impl Disk {
     pub fn sweep_stacks(&self) -> io::Result<()> {
         while let Some(stack) = self.registry.next_unused() {
             self.remove_tail(stack)?;
+            self.remove(&self.units_draft(stack))?;
+            self.remove(&self.units(stack))?;
             self.remove(&self.patches(stack))?;
             crash_point!("stack.half-removed");
             self.remove(&self.base(stack))?;

@@ -31,6 +31,8 @@ pub struct PatchWriter {
     parent: PatchedCopy,
     patch: Patch,
     file: PatchFile,
+    /// The stored checksums of the base's units.
+    base_units: Option<Box<dyn ReadAt>>,
     /// The next block that the patch changes.
     next: Option<u64>,
     /// Data that has arrived for that block.
@@ -65,7 +67,8 @@ impl Disk {
         let length = found.next_multiple_of(PAGE_BYTES as u64);
         let buffered = vec![0; usize::try_from(length - found).unwrap_or(0)];
         let file = PatchFile { path, file, length, buffered };
-        Ok(Unpublished { permit, file, content: parent }.patch(patch))
+        let base_units = self.open_units(permit.stack, parent.base.size());
+        Ok(PatchWriter { base_units, ..Unpublished { permit, file, content: parent }.patch(patch) })
     }
 }
 
@@ -207,7 +210,7 @@ impl PatchWriter {
         Ok(hash_block(index, block, block_count(size) == 1))
     }
 
-    /// Rewrites any other block. If the checksums of its units are cached, reads and hashes only the units that change.
+    /// Rewrites any other block. If the checksums of its units are known, reads and hashes only the units that change.
     fn rewrite_units(&mut self, index: u64, pages: &[PageChange], block: &mut [u8]) -> io::Result<Checksum> {
         let (before, after) = (block_len(self.parent.size(), index), block_len(self.patch.size(), index));
         let is_changed = |(_, pages): &(usize, &[PageChange])| pages.iter().any(|change| *change != PageChange::None);
@@ -238,7 +241,9 @@ impl PatchWriter {
         let start = index * BLOCK_BYTES as u64;
         let expected = usize::try_from(index).ok().and_then(|index| self.parent.table().checksums().get(index));
         let is_current = |units: &Units| Some(&units.checksum_in(self.parent.size())) == expected;
-        let Some(units) = self.permit.units.remove(&index).filter(|units| is_current(units)) else {
+        let stored =
+            || self.parent.units_from(self.base_units.as_deref()?, index).ok().filter(is_current).map(Box::new);
+        let Some(units) = self.permit.units.remove(&index).filter(|units| is_current(units)).or_else(stored) else {
             self.parent.read_exact_at(block, start)?;
             return Some(Units::of(index, block))
                 .filter(is_current)
@@ -311,7 +316,8 @@ impl Unpublished {
     pub fn patch(self, patch: Patch) -> PatchWriter {
         let Self { permit, file, content: parent } = self;
         let (data, runs, checksums) = Default::default();
-        let mut writer = PatchWriter { permit, parent, patch, file, next: None, data, runs, checksums };
+        let mut writer =
+            PatchWriter { permit, parent, patch, file, base_units: None, next: None, data, runs, checksums };
         writer.next = writer.changed_from(0);
         writer
     }
