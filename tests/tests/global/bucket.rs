@@ -2,6 +2,7 @@
 
 mod clusters;
 mod commands;
+mod guest;
 mod machines;
 mod releases;
 mod safety_pins;

@@ -143,6 +143,13 @@ impl Chooser<'_> {
         }
     }
 
+    /// Returns a write that leaves the modification time as it is.
+    pub(super) fn backdated(&mut self) -> Operation {
+        let file = self.file();
+        let data = self.data(&file);
+        Operation::WriteBackdated(file, data)
+    }
+
     pub(super) fn fsync(&mut self) -> Operation {
         Operation::Fsync(self.existing(|entry| !entry.is_symlink()))
     }

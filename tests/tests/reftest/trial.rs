@@ -1,4 +1,4 @@
-//! One seed in one mode: two runs of the agent, each with rounds of operations that end in a comparison.
+//! One seed in one mode: several runs of the agent, each with rounds of operations that end in a comparison.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,12 @@ use super::launcher::{Launcher, Mode, Running};
 use super::operation::{Chooser, Operation, Slots};
 use super::tree::{self, Unsynced};
 
+/// Number of stops after which the agent starts again.
+const RESTARTS: u32 = 2;
 /// Number of rounds in one run of the agent.
-const ROUNDS: u32 = 6;
+const ROUNDS: u32 = 4;
+/// The age from which a stop stores a closed file's times, so that the next start does not read it.
+const SETTLED_AGE: Duration = Duration::from_millis(60);
 /// Numbers of operations in a round. In a short round, no second change makes the agent read what it has missed.
 const ROUND_LENGTHS: [u32; 4] = [1, 3, 10, 30];
 /// The age from which the agent trusts a file's times. It rereads younger files anyway.
@@ -51,8 +55,10 @@ pub(super) fn run(kind: Kind, mode: Mode, launcher: &Launcher<'_>, seed: u64, re
     let chance = Chance::new(seed);
     let mut trial = Trial { mode, launcher, chance, listener, disk, compared: 0, steps: Vec::new(), replay };
     trial.run_agent(&mut outsider);
-    trial.change_while_stopped(&mut outsider);
-    trial.run_agent(&mut outsider);
+    for _ in 0..RESTARTS {
+        trial.change_while_stopped(&mut outsider);
+        trial.run_agent(&mut outsider);
+    }
     Run::of(&mut launcher.cairn(&["rm", trial.disk.name(), "--yes"])).expect(0);
     Some(trial.compared)
 }
@@ -84,6 +90,10 @@ impl Trial<'_> {
                 self.check_next_save(&agent);
             }
         }
+        if self.chance.percent(50) {
+            self.note("the files settle");
+            std::thread::sleep(SETTLED_AGE);
+        }
         self.note("the agent stops");
         agent.stop();
         self.check_newest(&[]);
@@ -91,13 +101,13 @@ impl Trial<'_> {
     }
 
     fn change_while_stopped(&mut self, outsider: &mut Pair) {
-        if self.chance.percent(30) {
+        if self.chance.percent(20) {
             self.note("the state is deleted");
             let remove = if self.mode.is_single_file() { fs::remove_file } else { fs::remove_dir_all };
             return remove(self.mode.state_in(&self.disk.state)).unwrap();
         }
         for _ in 0..self.chance.below(3) {
-            let operation = self.chooser().brief();
+            let operation = if self.chance.percent(40) { self.chooser().backdated() } else { self.chooser().brief() };
             self.execute(outsider, &operation);
         }
     }

@@ -24,11 +24,11 @@ pub(super) fn crash(mut agent: Agent) {
     until_gone(node);
 }
 
-fn rename(bucket: &Bucket, from: &str, to: &str) {
+pub(super) fn rename(bucket: &Bucket, from: &str, to: &str) {
     fs::rename(bucket.dir().join(from), bucket.dir().join(to)).unwrap();
 }
 
-fn until_says(agent: &Agent, words: &str) {
+pub(super) fn until_says(agent: &Agent, words: &str) {
     until(words, || agent.all().into_iter().find(|line| line.to_string().contains(words)));
 }
 
