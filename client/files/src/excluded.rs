@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
@@ -19,6 +19,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::fault::FileFault;
+use cairn_store::disk::open_regular;
 use rustix::fs::FileType;
 use rustix::process::geteuid;
 
@@ -43,13 +44,15 @@ pub struct Group {
     names: Vec<OsString>,
 }
 
-/// The treatment of an entry whose parent the new directory lacks.
+/// The moment at which the entries return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Parents {
-    /// Leave the entry waiting, so that the directory stays a copy of its version.
-    Existing,
-    /// Create the parent.
-    Created,
+pub enum Occasion {
+    /// The directory was just loaded. An entry replaces the version's of the same path, and waits if its parent is missing.
+    Loaded,
+    /// A load has failed. The directory's files may be newer than the entries, so none is replaced.
+    NotLoaded,
+    /// The program is about to start. No file is replaced, and missing parents are created.
+    Start,
 }
 
 impl Excluded {
@@ -62,7 +65,7 @@ impl Excluded {
         }
     }
 
-    /// Finds the topmost excluded entries. The side files of a saved SQLite database stay with that database.
+    /// Finds the topmost excluded entries. The side files of an SQLite database share its fate, whatever the patterns say of them.
     pub fn find(&self) -> io::Result<Vec<Group>> {
         if self.selection.is_default() || !self.path.symlink_metadata().is_ok_and(|there| there.is_dir()) {
             return Ok(Vec::new());
@@ -81,16 +84,14 @@ impl Excluded {
     }
 
     fn group(&self, parent: &Path, opened: io::Result<File>) -> io::Result<Option<Group>> {
-        let mut names = Vec::new();
-        for (name, is_folder) in entries_of(&opened?)? {
-            let path = parent.join(&name);
-            let path = path.as_os_str().as_bytes();
-            let database = sqlite::SIDECARS.iter().find_map(|end| path.strip_suffix(end.as_bytes()));
-            let is_side_file = !is_folder && database.is_some_and(|file| !self.selection.excludes(file, false));
-            if self.selection.excludes(path, is_folder) && !is_side_file {
-                names.push(name);
-            }
-        }
+        let folder = opened?;
+        let is_carried = |(name, is_folder): &(OsString, bool)| {
+            let database =
+                database_of(name).filter(|file| !is_folder && is_database(&path_through(&folder).join(file)));
+            self.selection.excludes(parent.join(database.unwrap_or(name)).as_os_str().as_bytes(), *is_folder)
+        };
+        // A database goes last, so that the next agent still recognises its side files after a kill.
+        let names: Vec<_> = entries_of(&folder)?.into_iter().rev().filter(is_carried).map(|(name, _)| name).collect();
         Ok((!names.is_empty()).then(|| Group { parent: parent.into(), names }))
     }
 
@@ -119,10 +120,9 @@ impl Excluded {
         Ok(())
     }
 
-    /// Moves the waiting entries into the directory, and returns their relative paths. Each replaces an excluded entry of
-    /// the same path, which only a version from before the exclusion has.
-    pub fn put_back(&self, parents: Parents) -> io::Result<Vec<PathBuf>> {
-        let mut merge = Merge { selection: &self.selection, parents, moved: Vec::new() };
+    /// Moves the waiting entries into the directory, and returns their relative paths.
+    pub fn put_back(&self, occasion: Occasion) -> io::Result<Vec<PathBuf>> {
+        let mut merge = Merge { selection: &self.selection, occasion, moved: Vec::new() };
         if self.is_waiting() && self.path.symlink_metadata().is_ok_and(|there| there.is_dir()) {
             merge.folder(&self.open_holder()?, &open_root(&self.path)?, Path::new(""), false)?;
             // This call removes only an empty directory.
@@ -136,6 +136,12 @@ impl Excluded {
         let keep = || keep_as_copy(&self.holder, &self.path);
         let kept = self.is_waiting().then(keep).transpose();
         kept.map_err(|error| FileFault::new("put aside", &self.holder, &error))
+    }
+
+    /// Deletes the entries that wait for the directory at `path`.
+    pub fn discard(path: &Path) -> io::Result<()> {
+        let excluded = Self::new(path, &Selection::default());
+        if excluded.is_waiting() { remove(&excluded.holder) } else { Ok(()) }
     }
 
     fn is_waiting(&self) -> bool {
@@ -155,7 +161,7 @@ impl Excluded {
 /// One return of the waiting entries.
 struct Merge<'a> {
     selection: &'a Selection,
-    parents: Parents,
+    occasion: Occasion,
     moved: Vec<PathBuf>,
 }
 
@@ -182,7 +188,19 @@ impl Merge<'_> {
         path: PathBuf,
         is_below: bool,
     ) -> io::Result<()> {
-        let is_excluded = |is_folder| is_below || self.selection.excludes(path.as_os_str().as_bytes(), is_folder);
+        let excludes =
+            |path: &Path, is_folder| is_below || self.selection.excludes(path.as_os_str().as_bytes(), is_folder);
+        let database = path.file_name().and_then(database_of).filter(|_| !is_folder);
+        let deciding = match database.filter(|file| is_database(&new.with_file_name(file))) {
+            // The version's database must not get this log, and neither must one whose return was refused.
+            Some(file) if old.with_file_name(file).exists() || !excludes(&path.with_file_name(file), false) => {
+                return Ok(());
+            }
+            Some(file) => &path.with_file_name(file),
+            None => &path,
+        };
+        let is_excluded = |is_folder| excludes(deciding, is_folder);
+        let may_replace = self.occasion == Occasion::Loaded;
         match new.symlink_metadata().ok().map(|there| there.is_dir()) {
             Some(true) if is_folder => {
                 self.folder(&open_root(old)?, &open_root(new)?, &path, is_excluded(true))?;
@@ -190,18 +208,38 @@ impl Merge<'_> {
                 let _ = fs::remove_dir(old);
                 return Ok(());
             }
-            Some(is_folder) if is_excluded(is_folder) => remove(new)?,
-            None if is_excluded(is_folder) || self.parents == Parents::Created => {}
+            Some(is_folder) if is_excluded(is_folder) && may_replace => remove(new)?,
+            None if is_excluded(is_folder) || self.occasion == Occasion::Start => {}
             _ => return Ok(()),
+        }
+        if is_database(old) {
+            let foreign: Vec<_> = sqlite::sidecars(new).into_iter().filter(|file| file.is_file()).collect();
+            if !foreign.is_empty() && !may_replace {
+                return Ok(());
+            }
+            foreign.iter().try_for_each(fs::remove_file)?;
         }
         relocate(old, new).map(|()| self.moved.push(path))
     }
 }
 
-/// Returns the names in a directory, each with whether it is a directory too.
+/// Returns the name of the database that would have a side file of this name.
+fn database_of(name: &OsStr) -> Option<&OsStr> {
+    sqlite::SIDECARS.iter().find_map(|end| name.as_bytes().strip_suffix(end.as_bytes())).map(OsStr::from_bytes)
+}
+
+fn is_database(path: &Path) -> bool {
+    let is_file = path.symlink_metadata().is_ok_and(|there| there.is_file());
+    is_file && open_regular(path).is_ok_and(|file| sqlite::is_database(path, &file))
+}
+
+/// Returns the names in a directory, each with whether it is a directory too. A database precedes its side files.
 fn entries_of(folder: &File) -> io::Result<Vec<(OsString, bool)>> {
     let describe = |entry: fs::DirEntry| Ok((entry.file_name(), entry.file_type()?.is_dir()));
-    fs::read_dir(path_through(folder))?.map(|entry| describe(entry?)).collect()
+    let mut entries =
+        fs::read_dir(path_through(folder))?.map(|entry| describe(entry?)).collect::<io::Result<Vec<_>>>()?;
+    entries.sort_unstable();
+    Ok(entries)
 }
 
 /// Durably creates a private directory in `parent`. Returns false if it exists.

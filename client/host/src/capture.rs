@@ -68,8 +68,8 @@ pub(crate) struct StateReader {
     pauser: CurrentPauser,
     known: Mutex<KnownFiles>,
     history: Mutex<Arc<CutHistory>>,
-    /// The end of the last ownership's history.
-    ending: Mutex<Option<JoinHandle<()>>>,
+    /// The encoded hashes of the last ownership's final cut, until the files are used again.
+    final_hashes: Mutex<Option<JoinHandle<Option<Vec<u8>>>>>,
     /// Whether the cluster is known to store patches and images.
     takes_patches: AtomicBool,
     side_files: Mutex<SideFiles>,
@@ -118,7 +118,7 @@ impl StateReader {
             pauser: CurrentPauser::default(),
             known: Mutex::default(),
             history: Mutex::default(),
-            ending: Mutex::default(),
+            final_hashes: Mutex::default(),
             takes_patches: AtomicBool::default(),
             side_files: Mutex::default(),
             warned: Mutex::default(),
@@ -189,6 +189,7 @@ impl StateReader {
     /// Records that the next cut does not follow the last one that was saved.
     pub(super) async fn end_series(self: &Arc<Self>) {
         lock(&self.known).has_stored_hashes = false;
+        lock(&self.final_hashes).take();
         self.with_series(|series| *series = Series::default()).await;
     }
 
@@ -208,6 +209,7 @@ impl StateReader {
         let source =
             (has_closed_version && self.setup.capture == Capture::Auto).then(|| self.setup.state.source()).flatten();
         let handles = Handles::of(&[]);
+        lock(&self.final_hashes).take();
         let earlier = {
             let mut known = lock(&self.known);
             known.launched.get_or_insert(Moment::now().since_boot());
@@ -235,22 +237,23 @@ impl StateReader {
         tokio::task::spawn_blocking(move || drop(history));
     }
 
-    /// Works like [`StateReader::forget_cuts`]. If the command has ended and its files are saved, first stores their hashes.
+    /// Works like [`StateReader::forget_cuts`]. If the command has ended and its files are saved, keeps their hashes.
     pub(super) fn end_ownership(&self) {
-        let (history, state) = (std::mem::take(&mut *lock(&self.history)), self.setup.state.clone());
+        let history = std::mem::take(&mut *lock(&self.history));
         let is_final = std::mem::take(&mut lock(&self.known).is_cut_final) && self.setup.damage.check().is_ok();
-        *lock(&self.ending) = Some(tokio::task::spawn_blocking(move || {
-            if let Some(bytes) = is_final.then(|| history.encode_hashes()).flatten() {
-                hash_file::write(&state, &bytes);
-            }
-        }));
+        let encode = move || is_final.then(|| history.encode_hashes()).flatten();
+        *lock(&self.final_hashes) = Some(tokio::task::spawn_blocking(encode));
     }
 
-    /// Waits until those hashes are stored.
-    pub(super) async fn until_stored(&self) {
-        let Some(ending) = lock(&self.ending).take() else { return };
+    /// Stores those hashes for the next agent. Only an agent that exits may do so, because a crash must leave none.
+    pub(super) async fn store_hashes(&self) {
+        let (Some(encoded), state) = (lock(&self.final_hashes).take(), self.setup.state.clone()) else { return };
+        let store = async {
+            let bytes = encoded.await.ok()??;
+            blocking(move |_| hash_file::write(&state, &bytes)).await.ok()
+        };
         // Without them, the next start only takes longer.
-        let _ = timeout(STORE_TIMEOUT, ending).await;
+        let _ = timeout(STORE_TIMEOUT, store).await;
     }
 
     /// Frees the mirror's space after a save, in the background.

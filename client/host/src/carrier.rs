@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_client_files::excluded::{Excluded, Parents};
-use cairn_client_files::replaced::{self, Replaced};
-use cairn_client_files::tree::{self, Selection};
+use cairn_client_files::excluded::{Excluded, Occasion};
+use cairn_client_files::replaced;
 use cairn_client_protocol::fault::{Cause, FileFault};
 
 use crate::state::StatePath;
@@ -16,22 +15,21 @@ use crate::state::StatePath;
 pub(crate) struct Carrier {
     state: StatePath,
     excluded: Excluded,
-    replaced: Replaced,
     /// Whether the entries were mentioned since the command's last start. A standby carries them over each load.
     has_reported: Arc<AtomicBool>,
 }
 
 impl Carrier {
-    pub(crate) fn new(state: &StatePath, replaced: &Replaced) -> Self {
+    pub(crate) fn new(state: &StatePath) -> Self {
         let excluded = Excluded::new(state.path(), state.selection());
-        Self { state: state.clone(), excluded, replaced: replaced.clone(), has_reported: Arc::default() }
+        Self { state: state.clone(), excluded, has_reported: Arc::default() }
     }
 
     /// Takes the entries out of a state that is about to be replaced. If that fails, the whole state becomes a protected
     /// copy, whose path is returned.
     pub(crate) fn take_out(&self) -> Result<Option<PathBuf>, FileFault> {
         let path = self.state.path();
-        let taken = self.excluded.find().and_then(|groups| match groups.is_empty() || self.has_only_a_version() {
+        let taken = self.excluded.find().and_then(|groups| match groups.is_empty() {
             true => Ok(()),
             false => self.excluded.take_out(&groups),
         });
@@ -44,23 +42,17 @@ impl Carrier {
         Ok(aside)
     }
 
-    /// Returns whether all entries come from a load, because the version was saved without the exclusions.
-    fn has_only_a_version(&self) -> bool {
-        let (path, all) = (self.state.path(), Selection::default());
-        self.replaced.is_unchanged(path, &all) || tree::is_as_loaded(path, &all)
-    }
-
     /// Returns the entries after a load. Without a state they keep waiting: alone, they would look like an emptied one.
-    pub(crate) fn end_load(&self) {
+    pub(crate) fn end_load(&self, occasion: Occasion) {
         if !self.state.is_blank() {
-            self.put_back(Parents::Existing);
+            self.put_back(occasion);
         }
     }
 
     /// Returns all entries before the command starts. Those without a place become a protected copy, whose path is
     /// returned.
     pub(crate) fn begin_run(&self) -> Result<Option<PathBuf>, FileFault> {
-        self.put_back(Parents::Created);
+        self.put_back(Occasion::Start);
         self.has_reported.store(false, Ordering::Relaxed);
         let aside = self.excluded.keep_rest()?;
         if let Some(aside) = &aside {
@@ -70,9 +62,9 @@ impl Carrier {
         Ok(aside)
     }
 
-    fn put_back(&self, parents: Parents) {
+    fn put_back(&self, occasion: Occasion) {
         let path = self.state.path().display();
-        match self.excluded.put_back(parents).as_deref() {
+        match self.excluded.put_back(occasion).as_deref() {
             Ok([first, others @ ..]) if !self.has_reported.swap(true, Ordering::Relaxed) => {
                 let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
                 tracing::warn!(

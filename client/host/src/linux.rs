@@ -12,6 +12,7 @@ use std::time::Duration;
 use cairn_client_agent::driver::{self, AgentConfig, Orders, REQUEST_MAX};
 use cairn_client_agent::host::{Clock, Hook, Host, MachineStep, Processes, StateFiles, StuckCheck};
 use cairn_client_agent::machine::{Capture, Event, Exit, Held, KnownCluster, Left, Machine, Mark, Note, Topic};
+use cairn_client_files::excluded::Occasion;
 use cairn_client_files::replaced::{self, Replaced};
 use cairn_client_files::tree::Owner;
 use cairn_client_guard::pauser::PausedTime;
@@ -140,7 +141,6 @@ pub async fn run_agent(
     );
     status.add_moved_aside(replaced::copies(state.path()));
     let Application { workload, hooks, owner, installation, .. } = application;
-    let replaced = Replaced::default();
     let host = LinuxHost {
         installation,
         disruptions: Disruptions::new(&workload),
@@ -158,8 +158,8 @@ pub async fn run_agent(
         is_standby: config.settings.standby,
         phase: Cell::default(),
         seen: Cell::default(),
-        carrier: Carrier::new(&state, &replaced),
-        replaced,
+        carrier: Carrier::new(&state),
+        replaced: Replaced::default(),
         home,
         state,
         notes,
@@ -180,9 +180,9 @@ pub async fn run_agent(
     // A patch that ended with this process would leave the path torn.
     host.context.output.until_idle().await;
     // A load that was cancelled has left the excluded entries waiting.
-    host.carrier.end_load();
+    host.carrier.end_load(Occasion::NotLoaded);
     mark_copy(&host).await;
-    host.context.reader.until_stored().await;
+    host.context.reader.store_hashes().await;
     match exit {
         Exit::Done => Ok(End::Done),
         Exit::NodeReplaced => Ok(End::NodeReplaced),

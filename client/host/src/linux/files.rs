@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_client_agent::host::StateFiles;
 use cairn_client_agent::machine::{Mark, Print, Topic};
 use cairn_client_files::blocking::blocking;
+use cairn_client_files::excluded::Occasion;
 use cairn_client_files::replaced;
 use cairn_client_files::tree::open_root;
 use cairn_client_protocol::api::Loaded;
@@ -145,7 +146,8 @@ impl<W: Workload> StateFiles for LinuxHost<'_, W> {
         let loaded = client.load_in_place(options, &self.replaced, &self.context.output).await;
         if is_to_path {
             let carrier = self.carrier.clone();
-            blocking(move || carrier.end_load()).await?;
+            let occasion = if loaded.is_ok() { Occasion::Loaded } else { Occasion::NotLoaded };
+            blocking(move || carrier.end_load(occasion)).await?;
         }
         loaded.inspect(|_| {
             if is_to_path {

@@ -20,6 +20,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cairn_client_files::excluded::Excluded;
 use cairn_client_files::{replaced, tree};
 use cairn_client_guard::gate::Gate;
 use cairn_client_host::state::read_mark_of;
@@ -115,6 +116,7 @@ impl VolumeDir {
 
     pub(crate) fn delete_data(&self) -> io::Result<()> {
         self.empty_trash()?;
+        Excluded::discard(&self.data())?;
         self.move_data_to_trash()?;
         self.empty_trash()
     }
