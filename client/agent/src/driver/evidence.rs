@@ -61,8 +61,11 @@ async fn files<H: Host>(agent: &Agent<'_, H>, name: &Standby, seen: Option<&Seen
         Some(own) => own == size,
         None => !is_overtaken_by_cut(mark.as_ref(), name, seen),
     };
-    // Such files continue without a digest, and the save before the start compares them.
-    let is_left_here = |(mark, seen): (&Mark, &Seen)| mark.is_saved(print, seen) && mark.is_current(seen);
+    // Such files continue without a digest, and the save before the start compares them. A directory with stored hashes was
+    // saved as an image, which its digest cannot match.
+    let is_left_here = |(mark, seen): (&Mark, &Seen)| {
+        mark.is_current(seen) && mark.is_left_in(seen) && (mark.is_saved(print, seen) || host.size().is_none())
+    };
     let is_known = host.has_stored_hashes() && mark.as_ref().zip(seen).is_some_and(is_left_here);
     let needs_digest =
         newest.is_some_and(|(_, size)| copy.is_some() || !is_known && may_match(size)) && !host.has_log();

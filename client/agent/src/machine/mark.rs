@@ -113,8 +113,13 @@ impl Mark {
     /// Returns whether the state with this fingerprint was saved as a version, or loaded from one. A name that was removed
     /// or restored since may have lost that version.
     pub fn is_saved(&self, print: Print, seen: &Seen) -> bool {
-        let is_kept = |left: Left| left.segment == seen.segment && left.epoch.generation() == seen.epoch.generation();
-        self.left.is_some_and(|left| left.content == print.content && is_kept(left))
+        self.left.is_some_and(|left| left.content == print.content) && self.is_left_in(seen)
+    }
+
+    /// Returns whether the files were last saved or loaded in the name's current history.
+    pub(crate) fn is_left_in(&self, seen: &Seen) -> bool {
+        self.left
+            .is_some_and(|left| left.segment == seen.segment && left.epoch.generation() == seen.epoch.generation())
     }
 
     /// Returns whether no other node has owned the name since the mark was written.
