@@ -315,8 +315,8 @@ impl Mirror {
         }
         if is_skipped {
             content.used = scan.handles.use_after(stamp.inode, content.used);
-            // The next round of the log overwrites an old position sooner.
-            if content.is_database && content.log.is_some() && !scan.is_ahead {
+            // The next round of the log overwrites an old position sooner. A file that was read before its log existed gets one.
+            if content.is_database && content.used.is_open() && !scan.is_ahead {
                 let now = LogPosition::read(&path, &file, content.log.as_deref()).map(|(now, _)| Box::new(now));
                 content.log = now.filter(|_| has_stamp(&file, stamp)).or(content.log.take());
             }
