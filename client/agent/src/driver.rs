@@ -168,8 +168,9 @@ impl<'a, H: Host> Driver<'a, H> {
             self.watches.follow(&self.machine);
             event = self.next(orders).await;
             self.is_asked_to_end |= matches!(event, Event::Order(Order::End(_)));
-            if versions::lacks_room(&event) {
+            if let Some(fault) = versions::lack_of_room(&event) {
                 self.reports.add(Report::NoRoom);
+                self.agent.note_lack_of_room(fault);
             }
             let was_owner = self.epoch().is_some();
             actions = self.machine.handle(host.clock().now().since_boot(), event.clone());

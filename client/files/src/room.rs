@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 
+use cairn_client_protocol::api::agent::ONLY_IN_RESERVE;
 use rustix::fs::fstatvfs;
 
 const MIB: u64 = 1 << 20;
@@ -32,9 +33,12 @@ impl Reserve {
         if bytes == 0 || free.saturating_sub(reserve) >= bytes {
             return Ok(());
         }
-        let (bytes, reserve) = (bytes.div_ceil(MIB), reserve.div_ceil(MIB));
-        let beside =
-            if reserve == 0 { String::new() } else { format!(" and the program's reserve of {reserve} MiB") };
+        let beside = match reserve.div_ceil(MIB) {
+            0 => String::new(),
+            reserve if free >= bytes => format!(", {ONLY_IN_RESERVE} of {reserve} MiB"),
+            reserve => format!(" and the program's reserve of {reserve} MiB"),
+        };
+        let bytes = bytes.div_ceil(MIB);
         Err(io::Error::new(ErrorKind::StorageFull, format!("No space left on device for {bytes} MiB{beside}")))
     }
 

@@ -146,3 +146,10 @@ fn state_that_outgrows_the_spool_moves_to_the_standby() {
     disk.fill("filler", 8 << 20);
     assert_moves_with(&cluster, 16_000_000);
 }
+
+#[test]
+fn state_that_fits_only_into_the_reserve_moves_to_the_standby() {
+    let Some((cluster, disk)) = with_disk(|at| Mount::small(at, 256 << 20)) else { return };
+    disk.fill("filler", 12 << 20);
+    assert_moves_with(&cluster, 2_000_000);
+}

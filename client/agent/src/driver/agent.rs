@@ -4,7 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::agent::{FormerOwner, SendReport, ShowFormerOwner, ShowSituation, Situation};
+use cairn_client_protocol::api::agent::{
+    FormerOwner, ONLY_IN_RESERVE, SendReport, ShowFormerOwner, ShowSituation, Situation,
+};
+use cairn_client_protocol::fault::FileFault;
 use cairn_client_requests::connection::{Client, is_unknown_request};
 use cairn_store::application::Report;
 use cairn_store::archive::Policy;
@@ -126,6 +129,13 @@ impl<'a, H: Host> Agent<'a, H> {
             wait: self.anywhere.wait(),
         };
         self.anywhere.send(&request).await.or_else(default_if_unknown)
+    }
+
+    /// Counts a copy that only the reserve has prevented as a refusal of the node. A hand-over can save it.
+    pub(super) fn note_lack_of_room(&self, fault: &FileFault) {
+        if fault.message.contains(ONLY_IN_RESERVE) {
+            self.refusals.update(|before| Refusals { count: before.count.saturating_add(1), ..before });
+        }
     }
 
     pub(super) async fn former_owner(&self) -> Result<FormerOwner, Error> {

@@ -137,10 +137,11 @@ pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, c
     }
 }
 
-/// Returns whether a save has failed on a full disk, before it reached the node.
-pub(super) fn lacks_room(event: &Event) -> bool {
-    let (Event::NotSaved(unsaved) | Event::Synced(Err(unsaved))) = event else { return false };
-    matches!(unsaved, Unsaved::Failed(Fault::File(fault)) | Unsaved::NotCopied(Fault::File(fault)) if fault.is_disk_full())
+/// Returns the error of a save that has failed for lack of local space.
+pub(super) fn lack_of_room(event: &Event) -> Option<&FileFault> {
+    let (Event::NotSaved(unsaved) | Event::Synced(Err(unsaved))) = event else { return None };
+    let (Unsaved::Failed(Fault::File(fault)) | Unsaved::NotCopied(Fault::File(fault))) = unsaved else { return None };
+    fault.is_disk_full().then_some(fault)
 }
 
 /// Gives the name the retention of the agent's flags. Retries until the ownership ends.

@@ -19,6 +19,8 @@ pub const SYNCED_IN: &str = "synced-in";
 
 /// The words by which an agent recognises that the node which it saves through is full.
 pub const NO_OWN_ROOM: &str = "has no space for";
+/// The words by which it recognises a copy that would fit if its program were stopped.
+pub const ONLY_IN_RESERVE: &str = "except in the program's reserve";
 
 /// Returns whether these labels come from an agent that runs with `--sync` in this epoch.
 pub fn is_synced_in(labels: &Labels, epoch: Epoch) -> bool {
