@@ -43,6 +43,8 @@ pub(super) struct Series {
     parent: Parent,
     /// The version on which the agent has started, until the next cut is staged.
     pub(super) loaded: Option<Arc<LoadedPages>>,
+    /// Whether an earlier agent has stored that version's hashes. The name may have been removed since.
+    is_stored: bool,
     /// The index of that version and the time at which its files were durable, until the next cut is staged.
     durable: Option<(Index, Duration)>,
     /// The number of cuts that were staged.
@@ -117,12 +119,13 @@ impl Series {
         // A smaller state is always saved whole.
         let pages = pages.filter(|_| size > BLOCK_BYTES as u64);
         self.loaded = pages.map(|pages| Arc::new(LoadedPages::find(source, (digest, size), pages, index.as_ref())));
+        self.is_stored = false;
         self.durable = index.zip(Some(durable_at));
     }
 
     /// Continues from the version that the last run has left.
     pub(super) fn set_stored(&mut self, kind: Kind, stored: LoadedPages) {
-        self.loaded = Some(Arc::new(stored));
+        (self.loaded, self.is_stored) = (Some(Arc::new(stored)), true);
         // A directory inherits its layout from the node.
         if kind == Kind::File {
             self.begin();
@@ -286,8 +289,9 @@ impl Series {
             let compared = async {
                 let newest = newest.await;
                 // A node that is slow after a failover must not cause a whole save. It refuses a wrong parent.
-                let is_newest =
-                    |loaded: &Arc<LoadedPages>| newest.as_ref().is_none_or(|it| it.digest == loaded.digest);
+                let is_newest = |loaded: &Arc<LoadedPages>| {
+                    newest.as_ref().map_or(!self.is_stored, |it| it.digest == loaded.digest)
+                };
                 let Some(loaded) = loaded.filter(is_newest) else {
                     let files: (&dyn CutFiles, _) = (&*mirror, mirror.source().kind);
                     return compare_with(newest?, versions, files, staging.is_cancelled).await;

@@ -69,14 +69,32 @@ fn restart_reads_only_the_changed_files_and_a_save_leaves_no_copy_in_the_agent()
 }
 
 #[test]
+fn stored_hashes_of_a_removed_history_do_not_prevent_a_start() {
+    let bucket = Bucket::in_directory();
+    let Some(_disk) = Mount::formatted(&bucket.folder("disk"), "mkfs.ext4", &[]) else { return };
+    files::random(&bucket.folder("disk"), "app", 2 * MIB, 1);
+    for _ in 0..2 {
+        let mut run = bucket.command("run app --state disk/app --to URL --every 200ms -- sh -c");
+        run.arg("trap 'exit 0' TERM; exec 3>> disk/app; while :; do echo more >&3; sleep 0.2; done");
+        let mut agent = Agent::start(run);
+        agent.until("started");
+        agent.until("saved");
+        stop(agent).expect(0);
+        assert!(bucket.dir().join("disk/.app.cairn-hashes").exists());
+        ["store", "disk/.app.cairn-node"].iter().for_each(|it| fs::remove_dir_all(bucket.dir().join(it)).unwrap());
+        fs::remove_file(bucket.dir().join("disk/.app.cairn")).unwrap();
+        bucket.folder("store");
+    }
+}
+
+#[test]
 fn save_that_does_not_fit_writes_nothing_and_states_its_need() {
     let bucket = Bucket::in_directory();
     let Some(disk) = Mount::small(&bucket.folder("disk"), 256 * MIB) else { return };
     let mut agent = serve(&bucket, "");
     agent.until("saved");
     let [_, before] = bytes_of(agent.pid());
-    // The copy would fit, but not beside the reserve.
-    let video = disk.fill("video", 130 * MIB);
+    let video = disk.fill("video", 100 * MIB);
     fs::rename(&video, bucket.folder("disk/app").join("video")).unwrap();
     until_says(&agent, "MiB and the program's reserve of 16 MiB");
     agent.until("save_failed");
@@ -94,14 +112,16 @@ fn rollback_keeps_the_excluded_entries_but_no_side_file_of_sqlite() {
         run.arg(script);
         Agent::start(run)
     };
-    run("cd app; echo good > db; mkdir media; echo photo > media/first").end().expect(0);
-    run("cd app; echo bad > db; echo index > db-shm").end().expect(0);
+    run(r"cd app; printf 'SQLite format 3\0' > db; echo good > text; mkdir media; echo photo > media/first")
+        .end()
+        .expect(0);
+    run("cd app; echo bad > text; echo index > db-shm").end().expect(0);
     bucket.cairn("rollback app --to URL --version 1").expect(0);
-    let agent = run("cd app; echo found $(cat db media/first) $(ls)");
-    assert_eq!(agent.until_output("found "), "good photo db media");
+    let agent = run("cd app; echo found $(cat text media/first) $(ls)");
+    assert_eq!(agent.until_output("found "), "good photo db media text");
     until_says(&agent, "carried the excluded entry media");
     agent.end().expect(0);
-    assert_eq!(files::names(&state), ["db", "media"]);
+    assert_eq!(files::names(&state), ["db", "media", "text"]);
 }
 
 #[test]
