@@ -69,8 +69,8 @@ pub struct RunArgs {
     /// default is 60s.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = lease)]
     pub lease: Duration,
-    /// Action on the command if the lease cannot be renewed in time. With --to and without --standby, the command runs on
-    /// unless this flag is given.
+    /// Action on the command if the lease cannot be renewed in time. `cairn run --to` without --standby or --address lets
+    /// the command run on, unless this flag is given.
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = OnOutage::Stop)]
     pub(crate) on_outage: OnOutage,
     /// Whether the lease fences no other machine, and the user has not asked to enforce it.
