@@ -35,6 +35,7 @@
 //!   `other_writers`: who still does so after the program has ended.
 //! - `mirror`: the scans. `entries`: their result, and its changes. `content`: one file in the mirror.
 //!   `pages`: its hashes. `store`: its unsaved bytes. `reader`: updates both. `loaded`: the hashes from before the start.
+//!   `restart`: the form in which they outlast a stop.
 //! - `tracker`: the changes below a mount, and their cuts. `cut_files`: the interfaces of both kinds of cut.
 //! - `output`: a cut as a tar stream. `version`: a cut as a single file or an image, whole or as a patch.
 //!   `joint_commit`: lets both roll back an unfinished commit of several SQLite databases.
@@ -52,6 +53,7 @@ mod other_writers;
 mod output;
 mod pages;
 mod reader;
+mod restart;
 mod source;
 mod stamp;
 mod store;

@@ -3,8 +3,6 @@
 //! The first cut copies and sends only the pages that have another hash. After a load, it reads every file, and a wrong
 //! guess about a file only makes it copy that one. After a stop, it also trusts the stamps as it does between two cuts.
 
-mod stored;
-
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,20 +36,20 @@ pub struct LoadedPages {
 pub(crate) struct LoadedFile {
     /// Empty for a single file.
     pub(crate) path: Vec<u8>,
-    size: u64,
-    runs: Vec<Run>,
+    pub(crate) size: u64,
+    pub(crate) runs: Vec<Run>,
     /// `None` if the file must be read.
-    proof: Option<Proof>,
-    hides_changes: bool,
+    pub(crate) proof: Option<Proof>,
+    pub(crate) hides_changes: bool,
 }
 
 /// The evidence that a file has exactly its pages of the version.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Proof {
+pub(crate) struct Proof {
     /// The settled stamp from before the last read.
-    stamp: FileStamp,
+    pub(crate) stamp: FileStamp,
     /// The time of the last complete read, since 1970.
-    audited_at: Duration,
+    pub(crate) audited_at: Duration,
 }
 
 impl LoadedPages {
@@ -72,7 +70,7 @@ impl LoadedPages {
         Self::of_files(source, version, hashes, files)
     }
 
-    fn of_files(
+    pub(crate) fn of_files(
         source: &Source,
         (digest, size): (Digest, u64),
         hashes: PageHashes,

@@ -10,10 +10,10 @@ use cairn_store::digest::Digest;
 use cairn_store::segment::Kind;
 use serde::{Deserialize, Serialize};
 
-use super::{LoadedFile, LoadedPages, Proof};
 use crate::content::{Content, pages_in};
 use crate::entries::MirrorEntry;
 use crate::handles::Use;
+use crate::loaded::{LoadedFile, LoadedPages, Proof};
 use crate::mirror::Mirror;
 use crate::pages::Pages;
 use crate::source::Source;
