@@ -109,7 +109,7 @@ impl GuardedChild {
         // An address and a slice can outlive the guard, and then expire with the term.
         let needs_lease = !program.is_alone || !program.addresses.is_empty() || program.slice.is_some();
         let terms = if needs_lease { terms } else { watch::channel(Term::new(Moment::now(), ENDLESS)).1 };
-        let link = GuardLink::start(guard, Processes(program.slice.clone()), terms, pauser).await?;
+        let link = GuardLink::start(guard, Processes(program.slice.clone()), terms, pauser, program.is_alone).await?;
         Ok(Self {
             link,
             main: None,

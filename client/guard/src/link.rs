@@ -25,7 +25,7 @@ use super::pauser::{CurrentPauser, Guarded, Pauser};
 const REPORTS_MAX: usize = 16;
 /// Time in which an agent that was suspended past its deadline still finds the guard's earlier reports.
 const LAST_REPORT_WAIT: Duration = Duration::from_millis(5);
-/// The same for an agent that was suspended past the end of the lease. The guard has probably slept too.
+/// The same for the agent of a machine that is alone, after the end of its lease. The guard has probably slept too.
 const WAKE_UP_WAIT: Duration = Duration::from_secs(1);
 /// The failure of a guard that still runs, but has not stopped the command in time.
 pub(super) const MISSED_DEADLINE: &str = "the guard process missed the deadline of the lease";
@@ -41,12 +41,13 @@ pub struct GuardLink {
 
 impl GuardLink {
     /// Starts a guard, and sends it each of the `terms`. `pauser` can pause the `guarded` processes until this link is
-    /// dropped.
+    /// dropped. Only a machine that `is_alone` gives its guard time to wake up, because no standby can have taken over.
     pub async fn start(
         mut guard: Command,
         guarded: impl Guarded,
         mut terms: watch::Receiver<Term>,
         pauser: CurrentPauser,
+        is_alone: bool,
     ) -> io::Result<Self> {
         let (own, theirs) = StdStream::pair()?;
         own.set_nonblocking(true)?;
@@ -55,11 +56,11 @@ impl GuardLink {
         let orders = GuardChannel::new(orders);
         let (late, term) = (Arc::new(Alarm::new()?), *terms.borrow_and_update());
         extend(&orders, &late, term).await;
-        let current = terms.clone();
+        let lone_terms = is_alone.then(|| terms.clone());
         let extender = tokio::spawn(keep_extending(orders.clone(), Arc::clone(&late), terms)).abort_handle();
         let (about_command, reports) = mpsc::channel(REPORTS_MAX);
         let (about_pauses, pause_reports) = sync_channel(REPORTS_MAX);
-        let sorter = tokio::spawn(sort(lines, (late, current), about_command, about_pauses)).abort_handle();
+        let sorter = tokio::spawn(sort(lines, (late, lone_terms), about_command, about_pauses)).abort_handle();
         let pid = guard.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         pauser.set(Some(Pauser::new(pid, guarded, orders.clone(), pause_reports)));
         Ok(Self { reports, tasks: [sorter, extender], orders, pauser, guard })
@@ -109,7 +110,7 @@ async fn keep_extending(orders: GuardChannel, late: Arc<Alarm>, mut terms: watch
 /// driver is busy. Reports a failure when `late` rings, unless the command is frozen and so may outlast its lease.
 async fn sort(
     socket: OwnedReadHalf,
-    (late, terms): (Arc<Alarm>, watch::Receiver<Term>),
+    (late, lone_terms): (Arc<Alarm>, Option<watch::Receiver<Term>>),
     about_command: mpsc::Sender<Result<GuardMessage, &'static str>>,
     about_pauses: SyncSender<(u64, PauseReport)>,
 ) {
@@ -122,7 +123,8 @@ async fn sort(
             line = lines.next_line() => line,
             _ = late.ring(), if !is_late && !is_frozen => {
                 is_late = true;
-                wait = if terms.borrow().end().left().is_zero() { WAKE_UP_WAIT } else { LAST_REPORT_WAIT };
+                let has_slept = lone_terms.as_ref().is_some_and(|terms| terms.borrow().end().left().is_zero());
+                wait = if has_slept { WAKE_UP_WAIT } else { LAST_REPORT_WAIT };
                 continue;
             }
             () = sleep(wait), if is_late => {

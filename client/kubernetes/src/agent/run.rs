@@ -41,7 +41,7 @@ impl PodWorkload<'_> {
         guard.args(["--endpoint", &self.endpoints.join(",")]).args(self.fences.then_some("--fence"));
         // The runtime waits until the container's output is closed, so the guard records its errors in a file.
         guard.stdout(Stdio::null()).stderr(Stdio::null());
-        GuardLink::start(guard, self.pods.clone(), launch.terms.clone(), launch.pauser.clone()).await
+        GuardLink::start(guard, self.pods.clone(), launch.terms.clone(), launch.pauser.clone(), false).await
     }
 }
 
