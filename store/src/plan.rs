@@ -16,6 +16,7 @@
 //! - [`lag`]: whether saves outpace replication;
 //! - [`liveness`]: which members the leader marks up or down;
 //! - [`repair`]: which copies to re-replicate, and which to release;
+//! - [`room`]: the space that stays free for a program;
 //! - [`usage`]: when a node reports the bytes that its copies take;
 //! - [`voters`]: which members vote.
 
@@ -32,6 +33,7 @@ pub mod liveness;
 pub mod patch;
 pub mod place;
 pub mod repair;
+pub mod room;
 pub mod route;
 pub mod source;
 pub mod stall;

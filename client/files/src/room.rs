@@ -2,15 +2,14 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use cairn_client_protocol::api::agent::ONLY_IN_RESERVE;
-use rustix::fs::fstatvfs;
+use cairn_store::plan::room::program_reserve;
+use rustix::fs::{fstatvfs, statvfs};
 
 const MIB: u64 = 1 << 20;
-/// Largest reserve, in bytes. A node leaves as much by default, so the reserve stops no save that the node would take.
-const RESERVE_BYTES_MAX: u64 = 64 * MIB;
-/// The reserve of a small file system is this fraction of its size.
-const RESERVE_DIVISOR: u64 = 16;
 
 /// The treatment of the space that is set aside for a running program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +21,15 @@ pub enum Reserve {
 }
 
 impl Reserve {
+    /// Returns the reserve of the directory `dir`, while a program runs on the files at `state`.
+    pub fn of(dir: &Path, state: &Path) -> Self {
+        let device = |path: &Path| path.metadata().ok().map(|there| there.dev());
+        let (Ok(one), Ok(other)) = (statvfs(dir), statvfs(state)) else { return Self::Kept };
+        // Subvolumes, datasets and overlays have devices of their own, but report the space that they share.
+        let shares_space = one.f_blocks == other.f_blocks || one.f_bavail == other.f_bavail;
+        if shares_space || device(dir) == device(state) { Self::Kept } else { Self::Usable }
+    }
+
     /// Returns the number of bytes that may be written to the file system of `file`.
     pub fn room(self, file: impl AsFd) -> io::Result<u64> {
         self.measure(file).map(|(free, reserve)| free.saturating_sub(reserve))
@@ -48,6 +56,6 @@ impl Reserve {
         let size = disk.f_blocks.saturating_mul(disk.f_frsize);
         // Some file systems report no sizes.
         let free = if size == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
-        Ok((free, if self == Self::Kept { RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR) } else { 0 }))
+        Ok((free, if self == Self::Kept { program_reserve(size) } else { 0 }))
     }
 }

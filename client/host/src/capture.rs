@@ -30,7 +30,6 @@ use std::time::Duration;
 use cairn_client_agent::host::Fingerprint;
 use cairn_client_agent::machine::{Capture, Cut, Look, OtherWriter, Writer};
 use cairn_client_cut::{self as cut, Handles, Limit, MountWriters, Recheck, Survey, find_writer};
-use cairn_client_files::room::Reserve;
 use cairn_client_files::tree::image::Index;
 use cairn_client_guard::pauser::{CurrentPauser, Pauser};
 use cairn_client_protocol::fault::{Fault, FileFault};
@@ -440,9 +439,8 @@ impl StateReader {
         let kind = if path.is_dir() { Kind::Tree } else { Kind::File };
         let source = cut::Source { path: path.into(), kind, selection: selection.clone() };
         let spool = blocking(move |_| area.for_copies(1, &source).clone()).await?;
-        let is_running = self.setup.may_be_running(self.pauser.get().as_deref());
-        copy::stage(&spool, if is_running { Reserve::Kept } else { Reserve::Usable }, path, selection, may_be_open)
-            .await
+        let reserve = self.setup.reserve_in(spool.dir(), self.pauser.get().as_deref());
+        copy::stage(&spool, reserve, path, selection, may_be_open).await
     }
 
     /// Copies the output of the snapshot command into the spool. Also returns whether it is empty.

@@ -8,7 +8,8 @@ use std::sync::OnceLock;
 
 use cairn_client_cut::Source;
 use cairn_client_files::abandonable::{SHORT_WRITE_MAX, run_within};
-use cairn_client_files::tree;
+use cairn_client_files::room::Reserve;
+use cairn_client_files::{folder_of, tree};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_requests::spool::{Spool, SpoolFile};
 use rustix::fs::{StatVfsMountFlags, statvfs};
@@ -52,12 +53,16 @@ impl StagingArea {
         if self.needs_upload(dir) { &self.stand_in } else { self.for_bytes(0) }
     }
 
-    /// Creates a file for this many bytes. Fails if the disk hangs.
+    /// Creates a file for this many bytes, while the program runs. Fails if they do not fit, or if the disk hangs.
     pub(super) fn create(&self, bytes: u64) -> Result<SpoolFile, Fault> {
         let spool = self.for_bytes(bytes);
         let shared = spool.clone();
-        run_within(SHORT_WRITE_MAX, move || shared.writer())
-            .map_err(|error| FileFault::new("write to", spool.dir(), &error))?
+        let failed = |error| FileFault::new("write to", spool.dir(), &error);
+        let created = run_within(SHORT_WRITE_MAX, move || shared.writer()).map_err(failed)??;
+        // The state itself is below the agent's mount.
+        let reserve = Reserve::of(spool.dir(), folder_of(self.stand_in.dir()));
+        reserve.check(created.file(), bytes).map_err(failed)?;
+        Ok(created)
     }
 
     /// Returns the directory for the guard's lock.

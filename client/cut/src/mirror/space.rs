@@ -20,10 +20,14 @@ use crate::stamp::Inode;
 use crate::survey::Survey;
 
 impl Mirror {
-    /// Records whether a program runs during the next cut. If not, the cut copies no page, and may use the reserve.
+    /// Records whether a program runs during the next cut. If not, the cut copies no page.
     pub fn set_running(&mut self, is_running: bool) {
         self.is_running = is_running;
-        self.store.reserve = if is_running { Reserve::Kept } else { Reserve::Usable };
+    }
+
+    /// Sets the reserve that the copies of the next cut must leave.
+    pub fn set_reserve(&mut self, reserve: Reserve) {
+        self.store.reserve = reserve;
     }
 
     /// Returns the reserve that the copies of this cut must leave.

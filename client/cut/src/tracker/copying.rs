@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use cairn_client_files::abandonable::{SHORT_WRITE_MAX, run_within};
-use cairn_client_files::room::Reserve;
 use cairn_client_files::tree::walk::open_below;
 use rangemap::RangeMap;
 
@@ -63,7 +62,6 @@ impl Copying {
         Outline { length, own, pieces }: Outline,
         target: &File,
     ) -> io::Result<Self> {
-        Reserve::Kept.check(target, pieces.iter().map(|piece| piece.bytes.end - piece.bytes.start).sum())?;
         let mut by_file: HashMap<Inode, RangeMap<u64, u64>> = HashMap::new();
         for Piece { file, bytes, at } in pieces {
             by_file.entry(file).or_default().insert(bytes.clone(), at.wrapping_sub(bytes.start));

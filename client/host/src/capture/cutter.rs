@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use cairn_client_agent::host::Fingerprint;
 use cairn_client_agent::machine::{Capture, Cut};
 use cairn_client_cut::{Dropped, Handles, Limit, LoadedPages, Mirror, Source, Survey};
+use cairn_client_files::room::Reserve;
 use cairn_client_guard::messages::PauseEnd;
 use cairn_client_guard::pauser::{PausedTime, Pauser};
 use cairn_client_mount::SizeLimit;
@@ -53,6 +54,11 @@ impl CaptureSetup {
     /// Returns whether the application may be running, given the current means to pause it.
     pub(crate) fn may_be_running(&self, pauser: Option<&Pauser>) -> bool {
         !self.has_command || pauser.is_some()
+    }
+
+    /// Returns the reserve that a copy in `dir` must leave now.
+    pub(crate) fn reserve_in(&self, dir: &Path, pauser: Option<&Pauser>) -> Reserve {
+        if self.may_be_running(pauser) { Reserve::of(dir, self.state.path()) } else { Reserve::Usable }
     }
 }
 
@@ -148,6 +154,7 @@ impl Cutter {
         };
         request.loaded.iter().for_each(|loaded| mirror.continue_from(Arc::clone(loaded)));
         mirror.set_running(setup.may_be_running(request.pauser));
+        mirror.set_reserve(setup.reserve_in(dir, request.pauser));
         if !setup.may_be_running(request.pauser) {
             mirror.distrust_stamps();
         }
