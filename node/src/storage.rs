@@ -139,13 +139,13 @@ impl Storage {
     /// Reserves `size` bytes of capacity, if the disk has room for `new` bytes. Holes need no room on the disk, but count
     /// towards the capacity.
     async fn reserve(&self, size: u64, new: u64) -> io::Result<Room> {
-        let has_room = self.leaves_reserve(new, self.free_for_copies().await) && self.has_capacity(size).await;
-        has_room.then(|| self.reserve_capacity(size)).flatten().ok_or_else(no_space)
+        self.check_room(new, self.free_for_copies().await)?;
+        self.has_capacity(size).await.then(|| self.reserve_capacity(size)).flatten().ok_or_else(no_space)
     }
 
-    /// Returns whether `new` bytes leave the disk's reserve free (R17). `free` is the result of [`free_for_copies`].
-    pub fn leaves_reserve(&self, new: u64, free: Option<u64>) -> bool {
-        free.is_some_and(|free| free >= new.saturating_add(self.space.reserve()))
+    /// Checks that `new` bytes leave the disk's reserve free (R17). `free` is the result of [`free_for_copies`].
+    pub fn check_room(&self, new: u64, free: Option<u64>) -> io::Result<()> {
+        Lack::check(new, self.space.reserve(), free)
     }
 
     fn reserve_capacity(&self, bytes: u64) -> Option<Room> {
@@ -286,14 +286,41 @@ trait Publish: FnOnce(&Disk, &Toc) -> io::Result<()> + Send + 'static {}
 
 impl<F: FnOnce(&Disk, &Toc) -> io::Result<()> + Send + 'static> Publish for F {}
 
-/// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log. `None` if the disk
-/// does not report its space. This call blocks.
+/// Measures the [`usable`] bytes. `None` if the disk does not report its space. This call blocks.
 pub fn free_for_copies(disk: &Disk) -> Option<u64> {
-    disk.space().ok().map(|space| if space.low_on_inodes { 0 } else { space.free })
+    disk.space().ok().map(usable)
+}
+
+/// Returns the bytes available for copies: zero if the remaining inodes are reserved for the log.
+pub fn usable(space: cairn_store::disk::Space) -> u64 {
+    if space.low_on_inodes { 0 } else { space.free }
 }
 
 fn no_space() -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, "no space is left on this node")
+}
+
+/// The figures of a write that would not leave the reserve free, in bytes.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("no space is left on this node")]
+pub struct Lack {
+    /// The size of the write.
+    pub needed: u64,
+    /// The reserve.
+    pub reserve: u64,
+    /// The free space.
+    pub free: u64,
+}
+
+impl Lack {
+    /// Checks that `needed` bytes leave `reserve` bytes free. `free` is the result of [`free_for_copies`].
+    pub fn check(needed: u64, reserve: u64, free: Option<u64>) -> io::Result<()> {
+        match free {
+            Some(free) if free >= needed.saturating_add(reserve) => Ok(()),
+            Some(free) => Err(io::Error::new(io::ErrorKind::StorageFull, Self { needed, reserve, free })),
+            None => Err(no_space()),
+        }
+    }
 }
 
 /// Space reserved for a copy that is being written. Released when dropped.

@@ -408,7 +408,8 @@ impl StateReader {
         options: SaveOptions<Staged>,
     ) -> Result<SaveOutcome, Fault> {
         let (options, Staged { content, kind, parent, number, .. }) = options.with_source(());
-        let options = SaveOptions { parent, ..options };
+        let may_use_reserve = !self.setup.may_be_running(self.pauser.get().as_deref());
+        let options = SaveOptions { parent, may_use_reserve, ..options };
         let saved = match content {
             Content::Spooled(file) => {
                 let upload = options.upload || self.setup.spool.needs_upload(file.path());

@@ -139,6 +139,8 @@ pub struct SaveOptions<S = Source> {
     pub needs_replica: bool,
     /// With `may_degrade`, need no replica while all nodes that could hold one are down.
     pub allows_single_copy: bool,
+    /// Use the space that an embedded node leaves to the program, because that is not running.
+    pub may_use_reserve: bool,
     /// The entries to save if the source is a directory.
     pub selection: Selection,
     /// Keep as many versions as before. `keep` then applies only to a new name, or if the node runs
@@ -178,6 +180,7 @@ impl<S> SaveOptions<S> {
             may_degrade: false,
             needs_replica: false,
             allows_single_copy: false,
+            may_use_reserve: false,
             selection: Selection::default(),
             keep_as_before: false,
             attributes: None,
@@ -207,6 +210,7 @@ impl<S> SaveOptions<S> {
             may_degrade: self.may_degrade,
             needs_replica: self.needs_replica,
             allows_single_copy: self.allows_single_copy,
+            may_use_reserve: self.may_use_reserve,
             selection: self.selection,
             keep_as_before: self.keep_as_before,
             attributes: self.attributes,
@@ -273,6 +277,7 @@ impl SaveOptions<()> {
             may_degrade: self.may_degrade,
             needs_replica: self.needs_replica,
             allows_single_copy: self.allows_single_copy,
+            may_use_reserve: self.may_use_reserve,
             parent: self.parent,
             base: self.base.clone(),
         };

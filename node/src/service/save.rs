@@ -69,7 +69,7 @@ use crate::transfer::small::Small;
 use checks::{check_new, check_pin, check_segment, check_tier};
 use content::{Content, SpoolFile, source_failed};
 use inputs::CopyInputs;
-use space::{FREE_SPACE, no_room};
+use space::{FREE_SPACE, full_disk, no_room};
 use targets::preferred;
 use transfer::{Replication, Tolerance};
 
@@ -101,7 +101,10 @@ impl Service {
             let inline = inline.map(Bytes::from_owner);
             let save =
                 Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, inline, meter };
-            let saved = save.run().await.map_err(|error| with_usable_hint(error, &save.details));
+            let loan = save.details.may_use_reserve.then(|| core.storage.space.lend());
+            let saved =
+                save.run().await.map_err(|error| with_usable_hint(save.with_guest_hint(error), &save.details));
+            drop(loan);
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             match &saved {
                 Ok(_) => core.metrics.saved(core.env.clock.now().saturating_sub(begun)),
@@ -337,8 +340,10 @@ impl Save {
         let (core, file) = (&self.core, Ticket::resolve(&self.request.file));
         if let Some(small) = self.inline.clone().map(Small::of) {
             // Refuse before any target makes a copy.
-            if core.storage.space.is_low() && !core.storage.leaves_reserve(0, core.storage.free_for_copies().await) {
-                return Err(no_room());
+            if core.storage.space.is_low() {
+                core.storage
+                    .check_room(0, core.storage.free_for_copies().await)
+                    .map_err(|error| full_disk(&error))?;
             }
             return Ok(SpoolFile { file: "inline".into(), opened: Arc::new(small.clone()), small: Some(small) });
         }
@@ -363,9 +368,7 @@ impl Save {
         };
         check_size("the content", opened.size())?;
         // The bytes are already on the disk. If they cannot be linked, copying them checks for space.
-        if !core.storage.leaves_reserve(0, free) {
-            return Err(no_room());
-        }
+        core.storage.check_room(0, free).map_err(|error| full_disk(&error))?;
         let small = small.transpose().map_err(|error| source_failed(&error.to_string()))?;
         Ok(SpoolFile { file, opened, small })
     }

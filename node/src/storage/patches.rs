@@ -14,7 +14,7 @@ use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{PAGE_BYTES, Patch};
 use cairn_store::segment::{Receipt, Version};
 
-use super::{Room, Storage, free_for_copies, no_space};
+use super::{Lack, Room, Storage, free_for_copies, no_space};
 use crate::env::catalogue::Held;
 use crate::env::{Disk, ReadAt};
 use crate::support::jobs::Meter;
@@ -127,9 +127,7 @@ impl Storage {
                 return Ok(None);
             };
             // The reserve includes the promise for this patch.
-            if free_for_copies(disk) < Some(spare) {
-                return Err(no_space());
-            }
+            Lack::check(new, spare.saturating_sub(new), free_for_copies(disk))?;
             let Some(mut writer) = disk.patch(parent.copy, small.patch.clone(), unused, spare)? else {
                 return Ok(None);
             };

@@ -14,8 +14,10 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Measurement {
     /// Free bytes. `None` before the first measurement.
     pub free: Option<u64>,
-    /// Bytes that saves must leave free.
+    /// Bytes that the node keeps for its log and its snapshots.
     pub reserve: u64,
+    /// Bytes that stay free for a program on the same disk. The node's own reserve is a part of them.
+    pub program_reserve: u64,
     /// Whether less than the reserve is free.
     pub low: bool,
     /// Time of the measurement, by the node's clock.
@@ -29,6 +31,18 @@ pub struct Space {
     asked: Notify,
     /// The sum of all promises, in bytes.
     promised: AtomicU64,
+    /// The number of loans.
+    loans: AtomicU64,
+}
+
+/// The right of all writes to use the program's reserve, because no program runs. It ends when dropped.
+#[derive(Debug)]
+pub struct Loan<'a>(&'a Space);
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        self.0.loans.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Disk space for a write that cannot allocate it in advance. Released when dropped.
@@ -48,9 +62,10 @@ impl Space {
     /// Creates the initial state: nothing is measured, and space is not considered low.
     pub fn new(now: Duration, reserve: u64) -> Self {
         Self {
-            seen: watch::Sender::new(Measurement { free: None, reserve, low: false, at: now }),
+            seen: watch::Sender::new(Measurement { free: None, reserve, program_reserve: 0, low: false, at: now }),
             asked: Notify::new(),
             promised: AtomicU64::new(0),
+            loans: AtomicU64::new(0),
         }
     }
 
@@ -61,7 +76,16 @@ impl Space {
 
     /// Returns the number of bytes that saves must leave free: the disk's reserve, and the space that is promised.
     pub fn reserve(&self) -> u64 {
-        self.seen().reserve.saturating_add(self.promised.load(Ordering::Relaxed))
+        let Measurement { reserve, program_reserve, .. } = self.seen();
+        let is_lent = self.loans.load(Ordering::Relaxed) > 0;
+        let kept = if is_lent { reserve } else { reserve.max(program_reserve) };
+        kept.saturating_add(self.promised.load(Ordering::Relaxed))
+    }
+
+    /// Lets writes use the program's reserve.
+    pub fn lend(&self) -> Loan<'_> {
+        self.loans.fetch_add(1, Ordering::Relaxed);
+        Loan(self)
     }
 
     /// Makes all other writes leave `bytes` more bytes free (R17).

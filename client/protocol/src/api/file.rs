@@ -108,6 +108,9 @@ pub struct SaveDetails {
     /// With `may_degrade`, wait for no replica while all nodes that could hold one are down.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allows_single_copy: bool,
+    /// Use the space that an embedded node leaves to the program, because that is not running.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_use_reserve: bool,
     /// Whether the content is an empty patch that applies to the newest version, even if that is no longer `parent`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub copies_newest: bool,

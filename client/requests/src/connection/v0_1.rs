@@ -35,6 +35,7 @@ pub(super) fn request(name: &str, body: Value, is_first_release: bool) -> Option
                 may_degrade: false,
                 needs_replica: false,
                 allows_single_copy: false,
+                may_use_reserve: false,
                 base: None,
                 ..details
             };

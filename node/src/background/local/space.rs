@@ -4,8 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_store::plan::room::program_reserve;
+
 use crate::core::Core;
 use crate::env::Disk;
+use crate::storage::usable;
 use crate::support::limits::Limits;
 use crate::support::space::Measurement;
 
@@ -18,11 +21,14 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 pub async fn watch_space(core: Arc<Core>) {
     while !core.stop.is_set() {
         let at = core.env.clock.now();
-        let snapshot = core.env.on_disk(Disk::snapshot_bytes).await;
-        let reserve = snapshot.map_or(core.storage.space.seen().reserve, |size| reserve(&core.limits, size));
-        if let Some(free) = core.storage.free_for_copies().await {
+        let measure = |disk: &Disk| Ok((disk.snapshot_bytes(), disk.space()?));
+        if let Ok((snapshot, space)) = core.env.on_disk(measure).await {
+            let reserve = snapshot.map_or(core.storage.space.seen().reserve, |size| reserve(&core.limits, size));
+            let program_reserve = if core.limits.is_guest { program_reserve(space.total) } else { 0 };
+            let free = usable(space);
             let low = free < reserve;
-            let before = core.storage.space.record(Measurement { free: Some(free), reserve, low, at });
+            let before =
+                core.storage.space.record(Measurement { free: Some(free), reserve, program_reserve, low, at });
             if before.low != low {
                 tracing::warn!(low, free, reserve, "free disk space crossed the reserve");
             }

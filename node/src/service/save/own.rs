@@ -12,8 +12,8 @@ use cairn_store::segment::Receipt;
 use tokio::sync::mpsc;
 
 use super::content::{Content, source_failed};
+use super::full_disk;
 use super::inputs::CopyInputs;
-use super::no_room;
 use crate::core::Core;
 use crate::env::Disk;
 use crate::storage::patches::Patched;
@@ -92,7 +92,7 @@ fn failed(core: &Core, error: &io::Error) -> Error {
         | io::ErrorKind::InvalidInput
         | io::ErrorKind::InvalidData
         | io::ErrorKind::UnexpectedEof => source_failed(&error.to_string()),
-        io::ErrorKind::StorageFull => no_room(),
+        io::ErrorKind::StorageFull => full_disk(error),
         _ => core.storage.storage_failed(error, ""),
     }
 }

@@ -13,7 +13,7 @@ use cairn_store::patch::Patch;
 use cairn_store::segment::{Segment, Version, VersionRecord};
 
 use super::content::{Content, source_failed};
-use super::no_room;
+use super::full_disk;
 use crate::core::Core;
 use crate::env::ReadAt;
 use crate::storage::patches::{Patched, SmallPatch};
@@ -86,7 +86,7 @@ impl Patcher<'_> {
     /// Converts the error of a patch. A fault of the disk stops the node.
     pub(super) fn explain(&self, error: &io::Error) -> Error {
         match error.kind() {
-            ErrorKind::StorageFull => no_room(),
+            ErrorKind::StorageFull => full_disk(error),
             ErrorKind::InvalidInput => source_failed(&error.to_string()),
             _ if is_lost_parent(error) => Error::unavailable(format!("cannot patch this node's copy: {error}")),
             _ => self.core.storage.storage_failed(error, ""),

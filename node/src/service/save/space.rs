@@ -3,6 +3,8 @@
 //! A lower `--keep` usually takes effect with the commit. On full nodes no commit succeeds, so the save applies the
 //! number by itself, and the client retries. Safety pins give way likewise, one for each attempt.
 
+use std::io;
+
 use cairn_client_protocol::api::agent::NO_OWN_ROOM;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_store::disk::Ticket;
@@ -13,6 +15,9 @@ use cairn_store::steering::Rule;
 use super::Save;
 use super::safety::give_way;
 use crate::service::step::propose_step;
+use crate::storage::Lack;
+
+const MIB: u64 = 1 << 20;
 
 /// The hint of every refusal that fewer versions could prevent.
 pub(super) const FREE_SPACE: &str =
@@ -24,7 +29,25 @@ pub(super) fn no_room() -> Error {
     Error::new(Code::Durability, message).hint(FREE_SPACE)
 }
 
+/// Works like [`no_room`] for a write that the disk has refused, and adds its figures.
+pub(super) fn full_disk(cause: &io::Error) -> Error {
+    let mut error = no_room();
+    if let Some(&Lack { needed, reserve, free }) = cause.get_ref().and_then(|inner| inner.downcast_ref()) {
+        let lacking = (needed.saturating_add(reserve) - free).div_ceil(MIB);
+        error.message += &format!("; it needs {lacking} MiB more, because {} MiB must stay free", reserve / MIB);
+    }
+    error
+}
+
 impl Save {
+    /// Replaces [`FREE_SPACE`] on an embedded node, whose user has no cluster to tidy.
+    pub(super) fn with_guest_hint(&self, error: Error) -> Error {
+        match self.core.limits.is_guest && error.hint.as_deref() == Some(FREE_SPACE) {
+            true => error.hint("free some space, or choose another disk with --node-dir"),
+            false => error,
+        }
+    }
+
     /// Frees space after a refusal for lack of it, and returns whether it did. `checked` is the state in which the save
     /// has passed its checks.
     pub(super) async fn make_room(&self, checked: &State, refusal: &Error) -> bool {

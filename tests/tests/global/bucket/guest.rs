@@ -104,6 +104,21 @@ fn save_that_does_not_fit_writes_nothing_and_states_its_need() {
 }
 
 #[test]
+fn nearly_full_disk_takes_the_last_save_and_the_next_start() {
+    let bucket = Bucket::in_directory();
+    let Some(disk) = Mount::small(&bucket.folder("disk"), 256 * MIB) else { return };
+    let mut agent = serve(&bucket, "");
+    agent.until("saved");
+    disk.fill("other", 14 * MIB);
+    let last = files::random(&bucket.folder("disk/app"), "last", 2 * MIB, 1);
+    agent.until("save_failed");
+    stop(agent).expect(0);
+    bucket.cairn("load app --from URL --out loaded").expect(0);
+    files::same(&last, &bucket.dir().join("loaded/last"));
+    stop(serve(&bucket, "")).expect(0);
+}
+
+#[test]
 fn rollback_keeps_the_excluded_entries_but_no_side_file_of_sqlite() {
     let bucket = Bucket::in_directory();
     let state = bucket.folder("app");

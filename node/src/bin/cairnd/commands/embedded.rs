@@ -31,12 +31,13 @@ const URL_FILE: &str = "url";
 /// Time-out of the check for `--must-exist`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
+/// The reserve is only that of its log, because a guest also leaves the program's.
 const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
 listen.unix = ""
 log.level = "error"
 raft = { heartbeat = "1s", election_min = "2s", election_max = "3s" }
-limits.down_after = "30s"
+limits = { down_after = "30s", reserve = "4MiB" }
 global = { layout = "history", every = "1ms" }
 "#;
 
@@ -65,6 +66,7 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
     // The variables of this machine's own node must not apply.
     let mut config = Config::parse(SETTINGS, &dir.join("cairnd.toml"), &flags, [])?;
+    config.limits.is_guest = true;
     let embedded = |lease| match Duration::from_millis(lease) {
         lease if args.mirrored => HistoryRole::Mirrored { lease },
         lease => HistoryRole::Embedded { lease, is_fenced: args.fenced },
