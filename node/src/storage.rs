@@ -3,6 +3,7 @@
 //! - `capacity`: measures the space that the copies take;
 //! - [`journal`]: makes many small copies durable with one fsync;
 //! - [`patches`]: stores a version as a patch of an earlier copy; `rewrite`: writes a patched copy out whole;
+//!   `compaction`: gives a stack a new base;
 //! - [`verify`]: verifies a copy that is suspect or about to be relied on; [`reading`]: reads its blocks;
 //! - [`tars`]: derives the tar stream of an image, for a load;
 //! - `linked_copy`: makes a copy for a rollback from an existing one;
@@ -10,6 +11,7 @@
 //! - [`in_use`]: the versions that operations are working on.
 
 mod capacity;
+mod compaction;
 pub mod foreign;
 pub mod in_use;
 pub mod journal;
@@ -146,6 +148,11 @@ impl Storage {
     /// Checks that `new` bytes leave the disk's reserve free (R17). `free` is the result of [`free_for_copies`].
     pub fn check_room(&self, new: u64, free: Option<u64>) -> io::Result<()> {
         Lack::check(new, self.space.reserve(), free)
+    }
+
+    /// Measures the bytes that may be written beyond the reserve.
+    pub async fn room(&self) -> u64 {
+        self.free_for_copies().await.unwrap_or(0).saturating_sub(self.space.reserve())
     }
 
     fn reserve_capacity(&self, bytes: u64) -> Option<Room> {

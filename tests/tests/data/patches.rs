@@ -184,6 +184,23 @@ fn compaction_keeps_the_space_of_a_state_that_is_overwritten() {
 }
 
 #[test]
+fn compaction_carries_a_pinned_version_that_differs_little() {
+    let cluster = prepared::start(3, 0, &[]);
+    let file = two_versions(&cluster);
+    let pinned = files::digest(&file);
+    Run::of(&mut cluster.command("n1", ["pin", "state", "--version", "2"])).expect(0);
+    let first = stack_files(&cluster, "n2", ".base");
+    let mut bytes = fs::read(&file).unwrap();
+    for round in 1..=30 {
+        bytes[..BLOCK as usize / 8].fill(round);
+        fs::write(&file, &bytes).unwrap();
+        save(&cluster, "n1", "state", &file, &[]);
+    }
+    until("the old stack is removed", || (!first[0].exists()).then_some(()));
+    assert_eq!(files::digest(&load(&cluster, "n2", "state", &["--version", "2"]).0), pinned);
+}
+
+#[test]
 fn flipped_bit_in_a_base_is_reported_for_all_its_copies() {
     let cluster = prepared::start(3, 0, &[]);
     let file = two_versions(&cluster);
