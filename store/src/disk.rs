@@ -90,7 +90,8 @@ pub use scan::Found;
 pub use small::{JOURNAL_KIND, Place, SMALL_BYTES_MAX, SmallCopy, small_copy_id};
 pub use spool::Ticket;
 pub use stack::{
-    Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, UnitsWriter, Unpublished,
+    CopyUsage, Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, UnitsWriter,
+    Unpublished,
 };
 pub use system::{Appender, FileSystem, Names, NewFile, Overwriter};
 pub use tar_file::open_object;

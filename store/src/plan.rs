@@ -16,7 +16,7 @@
 //! - [`lag`]: whether saves outpace replication;
 //! - [`liveness`]: which members the leader marks up or down;
 //! - [`repair`]: which copies to re-replicate, and which to release;
-//! - [`room`]: the space that stays free for a program;
+//! - [`room`]: the space that stays free for a program, and compaction on a tight disk;
 //! - [`usage`]: when a node reports the bytes that its copies take;
 //! - [`voters`]: which members vote.
 

@@ -5,7 +5,7 @@
 //! - `last_copies`: the released copies that the collector keeps, because their versions have no other;
 //! - [`commit_logs`]: folds, closes and deletes the commit logs on this node; `surplus`: keeps those with records that no version has;
 //! - [`journal`]: makes small copies durable, and later their files;
-//! - [`stacks`]: compacts patches, and checks the copies that share a damaged base;
+//! - [`stacks`]: compacts patches, and checks the copies that share a damaged base; `room`: frees space under `--to`;
 //! - [`scrub`]: verifies every copy periodically; [`space`]: measures free disk space;
 //! - [`repeats`]: logs the counts of frequent events; [`metadata`]: estimates the memory of the metadata;
 //! - [`adopt`]: adopts this node's copies from a former cluster; [`log_size`]: bounds the Raft log in bytes.
@@ -19,6 +19,7 @@ pub mod log_size;
 pub mod metadata;
 mod parents;
 pub mod repeats;
+mod room;
 pub mod scrub;
 pub mod space;
 pub mod stacks;

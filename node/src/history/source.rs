@@ -9,6 +9,7 @@ use cairn_node_history::{Parent, Snapshot};
 use cairn_store::archive::key::Stem;
 use cairn_store::archive::manifest::Manifest;
 use cairn_store::disk::{Holes, OpenCopy, RangeReader};
+use cairn_store::id::StackId;
 use cairn_store::meta::State;
 use cairn_store::patch::{EDITS_MAX, PatchBuilder};
 use cairn_store::segment::{Segment, Version};
@@ -46,6 +47,11 @@ impl Source {
         manifest.drop_excess_labels();
         let reader = Arc::new(RangeReader::new(copy.content.clone(), copy.toc.table.clone()).into());
         Ok(Self { manifest, copy, reader })
+    }
+
+    /// Returns the stack whose files are open, if the copy is patched.
+    pub(super) fn stack(&self) -> Option<StackId> {
+        self.copy.patched.as_ref().map(|(position, _)| position.stack)
     }
 
     /// Returns the verified bytes. `meter` follows the offset of the reads.

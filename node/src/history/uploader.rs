@@ -186,6 +186,19 @@ impl Uploader {
         }
     }
 
+    /// Opens the last uploaded version again, so that its former stack no longer takes space.
+    pub(crate) async fn reopen_parent(&self) {
+        let Some(version) = self.status().parent.as_ref().map(|parent| parent.manifest.version) else { return };
+        let state = self.node.cluster.now().state;
+        let Ok(segment) = self.segment_in(&state) else { return };
+        let Ok(reopened) = Source::open(&self.node, &state, segment, version).await else { return };
+        let mut status = self.status();
+        let has_moved = |parent: &Source| parent.manifest.version == version && parent.stack() != reopened.stack();
+        if status.parent.as_ref().is_some_and(has_moved) {
+            status.parent = Some(reopened);
+        }
+    }
+
     pub(super) fn has_unconfirmed(&self) -> bool {
         self.current_writer().is_some_and(|writer| writer.newest() > self.status().confirmed)
     }

@@ -12,7 +12,7 @@ use cairn_store::crash_point;
 use cairn_store::disk::{CopyInfo, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{EDITS_MAX, PatchBuilder};
-use cairn_store::plan::patch::carried_bytes_max;
+use cairn_store::plan::room::carried_bytes_max;
 
 use super::Storage;
 use super::in_use::Hold;

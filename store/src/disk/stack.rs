@@ -52,7 +52,7 @@ pub use record::STACK_KIND;
 pub use registry::Damage;
 pub(super) use registry::Registry;
 pub use tail::Tail;
-pub use usage::StackUsage;
+pub use usage::{CopyUsage, StackUsage};
 pub use writer::{PatchWriter, Unpublished};
 
 use crate::id::StackId;

@@ -21,8 +21,6 @@ const RECORDS_DUE_MIN: u64 = 16 << 10;
 const RECORDS_DUE_MAX: u64 = 1 << 20;
 /// A stack with this multiple of that number takes no more patches.
 const RECORDS_FULL_FACTOR: u64 = 4;
-/// The patches that a new stack begins with take at most this fraction of its newest version.
-const CARRIED_DIVISOR: u64 = 8;
 /// Size of the patches that any stack takes, in bytes. A small state may get hundreds between two compactions.
 const FULL_BYTES_MIN: u64 = 32 << 20;
 
@@ -78,12 +76,6 @@ pub fn is_hopeless(data: u64, compared: u64, size: u64) -> bool {
 /// is `records` patches away from the base. A holder then writes three bytes for each one that changes.
 pub fn needs_compaction(patches: u64, records: u32, base: u64, size: u64) -> bool {
     patches.saturating_add(base.saturating_sub(size)) > size / 2 || u64::from(records) >= records_due(size)
-}
-
-/// Returns the largest difference between the kept versions of a stack with which all of them move to its new base. The
-/// newest has `size` bytes, and the disk has `room` bytes for that base and those patches.
-pub fn carried_bytes_max(size: u64, room: u64) -> u64 {
-    (size / CARRIED_DIVISOR).min(room.saturating_sub(size) / 2)
 }
 
 fn records_due(size: u64) -> u64 {

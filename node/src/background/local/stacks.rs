@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_store::id::StackId;
 
+use super::room::{Examined, relieve};
 use crate::core::Core;
 use crate::env::{Disk, is_transient};
 use crate::support::repeats::routine;
@@ -29,8 +30,9 @@ pub async fn follow_damage(core: Arc<Core>) {
 /// Compacts and removes stacks, until the node stops.
 pub async fn keep_stacks(core: Arc<Core>) {
     core.env.disk.set_compaction_grace(core.limits.small_bytes / GRACE_DIVISOR);
+    let mut examined = None;
     while !core.stop.is_set() {
-        match pass(&core).await {
+        match pass(&core, &mut examined).await {
             Ok(()) => {}
             Err(error) if is_transient(&error) => tracing::warn!(%error, "failed to clean up patches; will retry"),
             Err(error) => return drop(core.storage.refuse_io(&error)),
@@ -40,8 +42,12 @@ pub async fn keep_stacks(core: Arc<Core>) {
 }
 
 /// Alternates between removing and compacting, because each compaction soon leaves an unused stack.
-async fn pass(core: &Core) -> io::Result<()> {
+async fn pass(core: &Arc<Core>, examined: &mut Examined) -> io::Result<()> {
     let disk = &core.env.disk;
+    match relieve(core, examined).await {
+        Err(error) if is_harmless(&error) => tracing::warn!(%error, "failed to make room on a tight disk"),
+        relieved => relieved?,
+    }
     // A small state that is patched without a rest is due again at once. Its new stack waits for the next pass.
     let mut due = std::iter::from_fn(|| disk.next_to_compact()).take(disk.count_to_compact());
     while !core.stop.is_set() {
@@ -52,10 +58,8 @@ async fn pass(core: &Core) -> io::Result<()> {
         match core.storage.compact(stack).await {
             Ok(()) => routine!(core.cluster, "local storage", "compacted a stack of patches", %stack),
             // The stack's next patch makes it due again.
-            Err(error)
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::StorageFull) =>
-            {
-                tracing::warn!(%stack, %error, "failed to compact a stack of patches");
+            Err(error) if is_harmless(&error) => {
+                tracing::warn!(%stack, %error, "failed to compact a stack of patches")
             }
             Err(error) => return Err(error),
         }
@@ -68,6 +72,11 @@ async fn pass(core: &Core) -> io::Result<()> {
         tracing::warn!(%stack, %error, "failed to store the checksums of a base");
     }
     Ok(())
+}
+
+/// Returns whether a compaction with this error has lost nothing.
+fn is_harmless(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::StorageFull)
 }
 
 async fn store_units(core: &Core, stack: StackId) -> io::Result<()> {

@@ -119,6 +119,24 @@ fn nearly_full_disk_takes_the_last_save_and_the_next_start() {
 }
 
 #[test]
+fn state_of_a_quarter_of_the_disk_stays_saved_while_it_is_overwritten() {
+    let bucket = Bucket::in_directory();
+    let Some(_disk) = Mount::small(&bucket.folder("disk"), 128 * MIB) else { return };
+    let state = bucket.folder("disk/app");
+    let write = |round: u64| files::random(&state, &(round % 32).to_string(), MIB, round);
+    (0..32).for_each(|round| drop(write(round)));
+    let mut agent = serve(&bucket, "");
+    agent.until("started");
+    for round in 32..96 {
+        write(round);
+        agent.until("saved");
+    }
+    stop(agent).expect(0);
+    bucket.cairn("load app --from URL --out loaded").expect(0);
+    files::same(&state.join("31"), &bucket.dir().join("loaded/31"));
+}
+
+#[test]
 fn rollback_keeps_the_excluded_entries_but_no_side_file_of_sqlite() {
     let bucket = Bucket::in_directory();
     let state = bucket.folder("app");
