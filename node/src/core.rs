@@ -4,12 +4,14 @@
 //! - [`agent_status`]: the failover agents on this machine; `applications`: those of all members;
 //! - `survey`, [`census`]: the problems of all segments, and their numbers;
 //! - [`finish`]: the wait for the pending uploads, at a stop or on request;
+//! - [`pace`]: lets periodic tasks rest while the state does not change;
 //! - `state_sizes`: the files and bytes that each application has saved.
 
 pub mod agent_status;
 pub(crate) mod applications;
 pub mod census;
 pub mod finish;
+pub mod pace;
 pub mod repair_jobs;
 pub(crate) mod state_sizes;
 pub(crate) mod survey;

@@ -147,6 +147,17 @@ impl Env {
         self.spawn.task(Box::pin(seeded(self.rng.next(), task)));
     }
 
+    /// Waits for about `span`, between two rounds of a periodic task. All such tasks wake up together, which costs an idle
+    /// node much less than a timer for each.
+    pub fn rest(&self, span: Duration) -> BoxFuture<'static, ()> {
+        self.clock.sleep(aligned(self.clock.now(), span))
+    }
+
+    /// Works like [`Env::rest`], but ends once `event` has happened. Returns whether it has.
+    pub async fn rest_unless(&self, span: Duration, event: impl Future) -> bool {
+        self.timeout(aligned(self.clock.now(), span), event).await.is_some()
+    }
+
     /// Returns the result of `work`, or `None` if it takes longer than `limit`.
     ///
     /// `work` is boxed because a future that awaits another future inline stores it twice, and request futures are
@@ -164,6 +175,16 @@ impl Env {
             }
         }
     }
+}
+
+/// Longest interval between the moments at which resting tasks wake up.
+const REST_GRID_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the time from `now` to the shared moment that is nearest to the end of `span`. That is at least half of it.
+fn aligned(now: Duration, span: Duration) -> Duration {
+    let grid = span.min(REST_GRID_MAX).as_nanos().max(1);
+    let end = ((now + span).as_nanos() + grid / 2) / grid * grid;
+    Duration::from_nanos_u128(end).saturating_sub(now)
 }
 
 /// A source of time.

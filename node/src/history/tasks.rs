@@ -59,7 +59,7 @@ async fn upload_until_idle(uploader: &Arc<Uploader>) {
     let mut due = now();
     let mut is_pending = false;
     loop {
-        is_pending |= node.env.timeout(CHECK_INTERVAL, uploader.behind.notified()).await.is_some();
+        is_pending |= node.env.rest_unless(CHECK_INTERVAL, uploader.behind.notified()).await;
         if !is_assigned(uploader) {
             // Apart from the table and this task, only a request holds the uploader.
             if Arc::strong_count(uploader) <= 2 {

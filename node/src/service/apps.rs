@@ -233,7 +233,7 @@ pub fn monitor(core: Arc<Core>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         while !core.stop.is_set() {
             let members = core.now().state.members.len();
-            core.env.clock.sleep(interval(members)).await;
+            core.env.rest(interval(members)).await;
             if !core.now().state.applications.is_empty() {
                 let has_quorum = core.cluster.read(core.env.clock.now() + REPLY_TIMEOUT).await.is_ok();
                 assess(&core, has_quorum).await;

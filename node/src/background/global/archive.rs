@@ -47,7 +47,7 @@ pub async fn archive_all(core: Arc<Core>) {
             let rest = (now.saturating_sub(begun) * REST_FACTOR).min(REST_MAX);
             core.env.timeout(rest, continue_with(&core, steps)).await;
         }
-        core.env.timeout(core.limits.work, core.global.ended.notified()).await;
+        core.env.rest_unless(core.limits.work, core.global.ended.notified()).await;
     }
 }
 

@@ -23,7 +23,7 @@ pub async fn back_up(core: Arc<Core>) {
     let Some(objects) = core.global.objects().filter(|_| core.limits.layout.has_objects()) else { return };
     let mut due = core.env.clock.now() + core.limits.backup_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
         if core.env.clock.now() < due {
             continue;
         }

@@ -19,6 +19,8 @@ const REST_MIN: Duration = Duration::from_millis(20);
 const REST_MAX: Duration = Duration::from_secs(2);
 /// Interval between scans while the state does not change.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while this node has nothing to upload.
+const IDLE_RESCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Follows the commits until the node stops.
 pub async fn start_uploaders(core: Arc<Core>, histories: Arc<Histories>) {
@@ -37,6 +39,7 @@ pub async fn start_uploaders(core: Arc<Core>, histories: Arc<Histories>) {
             return;
         };
         behind = updated;
+        let interval = if due.is_empty() { IDLE_RESCAN_INTERVAL } else { RESCAN_INTERVAL };
         for segment in due {
             if histories.running(segment.id).is_some() || !histories.is_crowded() {
                 histories.uploader(&segment).behind.notify_one();
@@ -46,7 +49,7 @@ pub async fn start_uploaders(core: Arc<Core>, histories: Arc<Histories>) {
             .clock
             .sleep((core.env.clock.now().saturating_sub(begun) * REST_FACTOR).clamp(REST_MIN, REST_MAX))
             .await;
-        core.env.timeout(RESCAN_INTERVAL, view.changed()).await;
+        core.env.rest_unless(interval, view.changed()).await;
     }
 }
 

@@ -43,7 +43,7 @@ pub async fn sweep(core: Arc<Core>) {
     let mut seen: BTreeMap<Stem, LogTime> = BTreeMap::new();
     let mut due = core.env.clock.now() + core.limits.sweep_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
         if core.env.clock.now() < due {
             continue;
         }

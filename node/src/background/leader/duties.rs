@@ -65,7 +65,11 @@ pub async fn lead(core: Arc<Core>) {
                 std::future::pending().await
             }
         };
-        core.env.timeout(delay, elected).await;
+        if delay < longest {
+            core.env.timeout(delay, elected).await;
+        } else {
+            core.env.rest_unless(delay, elected).await;
+        }
     }
 }
 

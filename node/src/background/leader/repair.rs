@@ -48,7 +48,7 @@ pub async fn repair(core: Arc<Core>) {
             }
         }
         // Wake up as soon as a permit is released.
-        core.env.timeout(core.limits.work, core.repair_jobs.ended()).await;
+        core.env.rest_unless(core.limits.work, core.repair_jobs.ended()).await;
     }
 }
 

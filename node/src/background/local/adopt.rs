@@ -44,7 +44,7 @@ pub async fn adopt(core: Arc<Core>) {
                 }
             }
         }
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
     }
 }
 

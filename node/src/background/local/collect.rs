@@ -14,6 +14,7 @@ use cairn_store::time::LogTime;
 use super::last_copies::{LastCopies, is_last};
 use super::parents::Parents;
 use crate::core::Core;
+use crate::core::pace::Pace;
 use crate::env::catalogue::Held;
 use crate::env::{Disk, is_transient};
 use crate::storage::verify::verify;
@@ -41,6 +42,7 @@ pub async fn collect(core: Arc<Core>) {
     let mut are_tails_converted = false;
     let mut parents = Parents::default();
     let mut last_copies = LastCopies::default();
+    let mut pace = Pace::new(&core);
     while !core.stop.is_set() {
         let begun = core.env.clock.now();
         let passed = async {
@@ -69,7 +71,7 @@ pub async fn collect(core: Arc<Core>) {
                 return;
             }
         };
-        core.env.clock.sleep(delay).await;
+        pace.rest(delay).await;
     }
 }
 

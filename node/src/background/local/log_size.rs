@@ -13,7 +13,7 @@ pub async fn bound_log(core: &Core, span_bytes: u64) {
     let mut start_index = core.now().state.revision;
     let mut start_bytes = 0;
     while !core.stop.is_set() {
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
         let view = core.now();
         // An installed snapshot restarts the count.
         start_bytes = view.applied_bytes.min(start_bytes);

@@ -22,6 +22,6 @@ pub async fn estimate_metadata(core: Arc<Core>) {
             };
             core.cluster.metadata_bytes.store(bytes, Ordering::Relaxed);
         }
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
     }
 }

@@ -39,7 +39,7 @@ pub async fn watch_space(core: Arc<Core>) {
         tokio::select! {
             biased;
             () = core.storage.space.requested() => {}
-            () = core.env.clock.sleep(MEASURE_EVERY) => {}
+            () = core.env.rest(MEASURE_EVERY) => {}
         }
     }
 }

@@ -22,7 +22,7 @@ pub async fn follow_damage(core: Arc<Core>) {
     while !core.stop.is_set() {
         match core.env.disk.next_damage() {
             Some(damage) => core.storage.check_shared(damage).await,
-            None => core.env.clock.sleep(PASS_DELAY).await,
+            None => core.env.rest(PASS_DELAY).await,
         }
     }
 }
@@ -37,7 +37,7 @@ pub async fn keep_stacks(core: Arc<Core>) {
             Err(error) if is_transient(&error) => tracing::warn!(%error, "failed to clean up patches; will retry"),
             Err(error) => return drop(core.storage.refuse_io(&error)),
         }
-        core.env.clock.sleep(PASS_DELAY).await;
+        core.env.rest(PASS_DELAY).await;
     }
 }
 

@@ -45,7 +45,7 @@ pub async fn describe(core: Arc<Core>) {
                 Err(e) => tracing::debug!(error = %e, "failed to register this node's profile; will retry"),
             }
         }
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
     }
 }
 

@@ -43,7 +43,7 @@ pub async fn leave(core: Arc<Core>) {
                 return;
             }
         }
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
     }
 }
 

@@ -24,7 +24,7 @@ pub async fn report(core: Arc<Core>) {
         {
             tracing::warn!(%reason, hint = ADVICE, "there is no quorum");
         }
-        core.env.clock.sleep(core.limits.work).await;
+        core.env.rest(core.limits.work).await;
     }
 }
 

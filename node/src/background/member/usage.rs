@@ -7,6 +7,7 @@ use cairn_store::meta::Command;
 use cairn_store::plan::usage::is_report_due;
 
 use crate::core::Core;
+use crate::core::pace::Pace;
 
 /// Minimum delay between two measurements.
 const MEASURE_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -18,6 +19,7 @@ const MEASURE_DELAY_FACTOR: u32 = 100;
 /// Measures and reports until the node stops.
 pub async fn report_usage(core: Arc<Core>) {
     let mut reported_at = core.env.clock.now();
+    let mut pace = Pace::new(&core);
     while !core.stop.is_set() {
         let begun = core.env.clock.now();
         let measured = core.storage.measure().await;
@@ -31,6 +33,6 @@ pub async fn report_usage(core: Arc<Core>) {
             let _ = core.cluster.propose_and_see(Command::Measured { node, bytes }, now + core.limits.idle).await;
         }
         let delay = now.saturating_sub(begun) * MEASURE_DELAY_FACTOR;
-        core.env.clock.sleep(delay.clamp(MEASURE_DELAY_MIN, MEASURE_DELAY_MAX)).await;
+        pace.rest(delay.clamp(MEASURE_DELAY_MIN, MEASURE_DELAY_MAX)).await;
     }
 }

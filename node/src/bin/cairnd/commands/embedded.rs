@@ -30,6 +30,8 @@ use crate::{output, small_runtime};
 const URL_FILE: &str = "url";
 /// Time-out of the check for `--must-exist`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time without an entry in the log. The renewals of a default lease come earlier, and spare an idle disk these writes.
+const TICK: Duration = Duration::from_secs(30);
 /// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
 /// The reserve is only that of its log, because a guest also leaves the program's.
 const SETTINGS: &str = r#"
@@ -67,6 +69,7 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     // The variables of this machine's own node must not apply.
     let mut config = Config::parse(SETTINGS, &dir.join("cairnd.toml"), &flags, [])?;
     config.limits.is_guest = true;
+    config.limits.tick = TICK;
     let embedded = |lease| match Duration::from_millis(lease) {
         lease if args.mirrored => HistoryRole::Mirrored { lease },
         lease => HistoryRole::Embedded { lease, is_fenced: args.fenced },

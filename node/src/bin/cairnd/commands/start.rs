@@ -74,8 +74,10 @@ pub(crate) fn run_node(mut config: Config, peers: &[String], die_with_parent: Op
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     config.limits.connections = descriptors::raise(config.limits.connections);
     let cores = std::thread::available_parallelism().map_or(WORKERS_MIN, usize::from);
+    // An embedded node has one client, and a second worker would only be woken up for nothing.
+    let workers = if config.limits.is_guest { 1 } else { cores.clamp(WORKERS_MIN, WORKERS_MAX) };
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(cores.clamp(WORKERS_MIN, WORKERS_MAX))
+        .worker_threads(workers)
         .max_blocking_threads(
             config.limits.transfers.saturating_mul(BLOCKING_PER_TRANSFER).saturating_add(BLOCKING_SPARE),
         )

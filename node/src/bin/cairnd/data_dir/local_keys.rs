@@ -14,6 +14,7 @@ use cairn_client_protocol::key::local::{APPLICATION_FILE, OPERATOR_FILE, Runtime
 use cairn_node::cluster::keyring::{Keyring, Purpose};
 use cairn_node::config::{Config, is_loopback};
 use cairn_node::core::Core;
+use cairn_node::core::pace::Pace;
 use cairn_node::history::HistoryRole;
 use cairn_store::disk::FORMER;
 use cairn_store::id::Incarnation;
@@ -159,6 +160,7 @@ impl Publisher {
     pub(crate) async fn keep(self, core: Arc<Core>) {
         let (publisher, mut keys) = (Arc::new(self), core.cluster.links.keys.watch());
         let (mut logged, mut is_protected) = (None, false);
+        let mut pace = Pace::new(&core);
         while !core.stop.is_set() {
             let (publisher, current) = (publisher.clone(), keys.borrow_and_update().clone());
             if current.ring.is_closed && !std::mem::replace(&mut is_protected, true) {
@@ -178,7 +180,10 @@ impl Publisher {
                 tracing::warn!(%error, "local clients cannot find this node's keys; set CAIRN_KEY to its {OPERATOR_FILE}");
             }
             logged = failed;
-            core.env.timeout(CHECK_INTERVAL, keys.changed()).await;
+            tokio::select! {
+                () = pace.rest(CHECK_INTERVAL) => {}
+                _ = keys.changed() => {}
+            }
         }
     }
 

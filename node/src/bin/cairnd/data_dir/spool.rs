@@ -40,7 +40,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
             logged = failed;
             rest = rest.max(took * REST_FACTOR);
         }
-        core.env.clock.sleep(rest).await;
+        core.env.rest(rest).await;
     }
 }
 
