@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use cairn_client_requests::connection::{Client, Contact};
 use cairn_client_views::escaped;
+use tokio::sync::Notify;
 
 use crate::output::Output;
 
 /// Delay before the notice of a wait for which there is no next step.
 const QUIET: Duration = Duration::from_secs(2);
-/// Interval between checks for a notice.
+/// Interval between checks for a notice, while a request is pending.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of notices of one command.
 const NOTICES_MAX: usize = 3;
@@ -34,14 +35,20 @@ struct Now {
 
 /// Reports why a command waits.
 #[derive(Debug, Default)]
-pub struct Waiting(Arc<Mutex<Now>>);
+pub struct Waiting {
+    now: Arc<Mutex<Now>>,
+    /// Notified of each contact with a node.
+    contacts: Arc<Notify>,
+}
 
 impl Waiting {
     /// Returns `client` with an observer that tracks its pending requests.
     pub fn on(&self, client: Client) -> Client {
-        let now = Arc::clone(&self.0);
+        let now = Arc::clone(&self.now);
+        let contacts = Arc::clone(&self.contacts);
         client.telling(Arc::new(move |contact| {
             let mut now = now.lock().unwrap_or_else(PoisonError::into_inner);
+            contacts.notify_one();
             match contact {
                 Contact::Answered => now.since = None,
                 Contact::Failed(error) => {
@@ -67,6 +74,9 @@ impl Waiting {
         let end = end.map_or_else(String::new, |end| format!(" (gives up after {end}, see --timeout)"));
         let mut printed: Vec<Option<String>> = Vec::new();
         while output.has_notes() && printed.len() < NOTICES_MAX {
+            if !self.is_waiting() {
+                self.contacts.notified().await;
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
             let Some(Notice { what, hint }) = self.take_notice() else { continue };
             if printed.is_empty() || hint.is_some() && !printed.contains(&hint) {
@@ -78,8 +88,12 @@ impl Waiting {
         std::future::pending().await
     }
 
+    fn is_waiting(&self) -> bool {
+        self.now.lock().unwrap_or_else(PoisonError::into_inner).since.is_some()
+    }
+
     fn take_notice(&self) -> Option<Notice> {
-        let mut now = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
         let is_long = now.since.is_some_and(|since| since.elapsed() >= QUIET);
         now.urgent.take().or_else(|| is_long.then(|| Notice { what: now.what.clone(), hint: None }))
     }

@@ -19,6 +19,7 @@ use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
 use tempfile::TempDir;
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -155,7 +156,11 @@ impl EmbeddedNode {
 
     /// Starts the node again whenever it has exited.
     pub async fn keep_running(&self) -> ! {
+        let mut exits = signal(SignalKind::child()).ok();
         loop {
+            if let Some(exits) = exits.as_mut().filter(|_| self.is_running()) {
+                exits.recv().await;
+            }
             sleep(RESTART_INTERVAL).await;
             if !self.is_running() {
                 match self.command.borrow_mut().spawn() {

@@ -26,7 +26,10 @@ use crate::state::StatePath;
 
 /// Time for which a start retries an unreachable store, without `--timeout`.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between two requests for the status of the uploads.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the bucket has the newest version, and that has not changed.
+const IDLE_STATUS_INTERVAL: Duration = Duration::from_secs(4);
 /// Age of a save from which its missing upload is reported.
 const LAG_MAX: Duration = Duration::from_secs(60);
 
@@ -156,6 +159,7 @@ impl<'a> Session<'a> {
     async fn until_lost(&self, lineage: &mut Lineage) {
         let client = self.node.client(REQUEST_MAX);
         let mut has_reported_upkeep = false;
+        let mut head = None;
         loop {
             let status = match self.status(&client).await {
                 Err(error) if error.code == Code::NotFound => {
@@ -177,15 +181,19 @@ impl<'a> Session<'a> {
                 status => status,
             };
             self.report(status.as_ref().map_or_else(|error| Some(error.to_string()), trouble));
+            let mut is_idle = false;
             if let Ok(status) = &status {
                 lineage::advance(lineage, self.state, status.head).await;
+                is_idle = head.replace(status.head) == Some(status.head)
+                    && status.lag.is_zero()
+                    && status.failure.is_none();
             }
             let upkeep_failure = status.ok().and_then(|status| status.upkeep_failure);
             if let Some(why) = upkeep_failure.as_ref().filter(|_| !has_reported_upkeep) {
                 self.notes.say(Topic::Waiting, None, None, &format!("warning: the bucket keeps growing: {why}"));
             }
             has_reported_upkeep = upkeep_failure.is_some();
-            sleep(STATUS_INTERVAL).await;
+            sleep(if is_idle { IDLE_STATUS_INTERVAL } else { STATUS_INTERVAL }).await;
         }
     }
 
