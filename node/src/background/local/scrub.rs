@@ -27,6 +27,8 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// Scrubs until the node stops.
 pub async fn scrub(core: Arc<Core>) {
     while !core.stop.is_set() {
+        // A start has better uses for the disk. A node without copies spends its time in this sleep.
+        core.env.clock.sleep(SLEEP_MAX.min(core.limits.scrub_period)).await;
         match round(&core).await {
             Ok(()) => {}
             Err(e) if is_transient(&e) => tracing::warn!(error = %e, "failed to scrub the copies; will retry"),
@@ -35,8 +37,6 @@ pub async fn scrub(core: Arc<Core>) {
                 return;
             }
         }
-        // A node without copies spends its time in this sleep.
-        core.env.clock.sleep(SLEEP_MAX.min(core.limits.scrub_period)).await;
     }
 }
 

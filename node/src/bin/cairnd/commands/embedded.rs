@@ -38,7 +38,7 @@ const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
 listen.unix = ""
 log.level = "error"
-raft = { heartbeat = "1s", election_min = "2s", election_max = "3s" }
+raft = { heartbeat = "1s", election_min = "2s", election_max = "3s", snapshot_every = 2000 }
 limits = { down_after = "30s", reserve = "4MiB" }
 global = { layout = "history", every = "1ms" }
 "#;
@@ -70,6 +70,8 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     let mut config = Config::parse(SETTINGS, &dir.join("cairnd.toml"), &flags, [])?;
     config.limits.is_guest = true;
     config.limits.tick = TICK;
+    // No other member can lag behind, and each start reads the whole log.
+    config.raft.log_kept = 0;
     let embedded = |lease| match Duration::from_millis(lease) {
         lease if args.mirrored => HistoryRole::Mirrored { lease },
         lease => HistoryRole::Embedded { lease, is_fenced: args.fenced },

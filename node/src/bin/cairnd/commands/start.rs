@@ -39,6 +39,8 @@ const WORKERS_MAX: usize = 4;
 /// for the parts of a load, and two for a save (hashing and the local copy).
 const BLOCKING_PER_TRANSFER: usize = 7;
 const BLOCKING_SPARE: usize = 64;
+/// Size of each file of an embedded node's log, in bytes. The newest one is also held in memory.
+const GUEST_CHUNK_BYTES: usize = 1 << 20;
 /// Time that blocking work gets to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks that the data directory still exists.
@@ -107,7 +109,10 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
         tracing::warn!(%error, "cannot remove an unfinished snapshot");
     }
     // Open the log first: on a full disk it releases its ballast, and the catalogue needs some of that space.
-    let tuning = LogTuning::default();
+    let mut tuning = LogTuning::default();
+    if config.limits.is_guest {
+        tuning.chunk_bytes = GUEST_CHUNK_BYTES;
+    }
     #[cfg(all(feature = "crash-points", debug_assertions))]
     let tuning = crash::tuned(tuning)?;
     let log = WalLog::open(&config.dir.join("log"), tuning).map_err(unusable)?;
