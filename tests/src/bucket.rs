@@ -9,6 +9,7 @@ use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::account::Account;
 use crate::wait::until;
 use crate::{Run, bins};
 
@@ -55,7 +56,24 @@ impl Bucket {
 
     /// Returns `cairn -o json` with the words of `line`, in which `URL` stands for the store.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(bins::cairn());
+        self.command_by(&bins::cairn(), line)
+    }
+
+    /// Works like [`Bucket::command`] for another user, who gets the store and copies of the programs.
+    pub fn command_as(&self, account: Account, line: &str) -> Command {
+        let programs = self.folder("programs");
+        if !programs.join("cairn").exists() {
+            // The build directory may be closed to other users.
+            Run::of(Command::new("install").args([&bins::cairn(), &bins::cairnd(), &programs])).expect(0);
+            account.give(&self.folder("store"));
+        }
+        let mut command = account.command(&self.command_by(&programs.join("cairn"), line));
+        command.current_dir(self.dir());
+        command
+    }
+
+    fn command_by(&self, program: &Path, line: &str) -> Command {
+        let mut command = Command::new(program);
         command.args(["-o", "json"]).args(line.split_whitespace().map(|word| word.replace("URL", &self.url)));
         command.current_dir(self.dir()).envs(self.env.clone()).env(GLOBAL_KEY_VARIABLE, self.key_file());
         command

@@ -10,7 +10,8 @@ pub fn request(address: &str, line: &str, headers: &[&str]) -> io::Result<(u16, 
     exchange(address, line, headers, &[])
 }
 
-fn exchange(address: &str, line: &str, headers: &[&str], body: &[u8]) -> io::Result<(u16, String)> {
+/// Works like [`request`], with a body. The headers must state its length.
+pub fn exchange(address: &str, line: &str, headers: &[&str], body: &[u8]) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();

@@ -23,6 +23,7 @@ pub fn at_every_step(mut prepare: impl FnMut() -> Command, mut check: impl FnMut
         traced.args(["-f", "-o", "/dev/null", "-e", &format!("trace={STEPS}")]);
         traced.args(["-e", &format!("inject={STEPS}:signal=KILL:when={step}")]);
         traced.arg(command.get_program()).args(command.get_args()).env_remove("CAIRN_EPOCH");
+        traced.envs(command.get_envs().filter_map(|(key, value)| Some((key, value?))));
         let status = traced.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
         let is_killed = !status.expect("strace starts").success();
         check(is_killed);

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use cairn_client_files::annex::folder_beside;
 use cairn_client_files::folder_of;
 use cairn_client_files::shared_map::SharedMap;
 use cairn_client_files::writers::{self, Writers};
@@ -56,7 +57,7 @@ impl Times {
 
 /// Probes the file system of the state at `path`. Returns a warning if unchanged files must be read again there.
 pub fn probe_file_system(path: &Path) -> Option<String> {
-    let file = tempfile::tempfile_in(folder_of(path)).ok()?;
+    let file = tempfile::tempfile_in(folder_beside(path)).ok()?;
     let device = fstat(&file).ok()?.st_dev;
     let times = probe(file).ok()?;
     let lack = match remembered(device, || times) {

@@ -23,6 +23,7 @@ use cairn_store::disk::open_regular;
 use rustix::fs::FileType;
 use rustix::process::geteuid;
 
+use crate::annex::is_left_out;
 use crate::replaced::{copy_metadata, keep_as_copy, path_through, relocate};
 use crate::tree::walk::open_below;
 use crate::tree::{DEPTH_MAX, Selection, open_root, remove, walk_selected};
@@ -86,6 +87,9 @@ impl Excluded {
     fn group(&self, parent: &Path, opened: io::Result<File>) -> io::Result<Option<Group>> {
         let folder = opened?;
         let is_carried = |(name, is_folder): &(OsString, bool)| {
+            if parent.as_os_str().is_empty() && is_left_out(&folder, name) {
+                return false;
+            }
             let database =
                 database_of(name).filter(|file| !is_folder && is_database(&path_through(&folder).join(file)));
             self.selection.excludes(parent.join(database.unwrap_or(name)).as_os_str().as_bytes(), *is_folder)

@@ -16,11 +16,13 @@
 //!   new content;
 //! - `temporary`: the names and the removal of temporary files; `torn`: marks a path whose content is incomplete;
 //! - [`room`]: the free space that a copy may take;
-//! - `sibling`: the names of such markers and copies; `write_behind`: keeps the disk's queue short.
+//! - `sibling`: the names of such markers and copies; [`annex`]: their place if the parent is not writable;
+//! - `write_behind`: keeps the disk's queue short.
 //!
 //! `blocking` runs such work on a thread that does not outlive its caller, and [`abandonable`] on one that may.
 
 pub mod abandonable;
+pub mod annex;
 pub mod atomic_file;
 pub mod blocking;
 pub mod excluded;
@@ -62,12 +64,12 @@ pub fn parts(bytes: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     bytes.clone().step_by(BUFFER_BYTES).map(move |start| start..bytes.end.min(start + BUFFER_BYTES as u64))
 }
 
-/// Syncs the directory that contains `target`.
+/// Syncs the directory that contains `target`, or the annex that stands in for it.
 ///
 /// # Errors
 /// The directory cannot be opened or synced.
 pub fn sync_folder_of(target: &Path) -> Result<(), FileFault> {
-    let folder = folder_of(target);
+    let folder = &annex::folder_beside(target);
     match File::open(folder).and_then(|folder| folder.sync_all()) {
         // Some file systems cannot sync a directory. The files in it are durable regardless.
         Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(FileFault::new("sync", folder, &error)),

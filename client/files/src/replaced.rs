@@ -11,6 +11,7 @@
 //! the original did. Symbolic links are never followed: the link itself is moved or removed. The removal of a copy is
 //! logged as a warning.
 
+pub(crate) mod content;
 mod previous;
 mod relocate;
 #[cfg(test)]
@@ -27,11 +28,12 @@ use std::path::{Path, PathBuf};
 use cairn_client_protocol::fault::FileFault;
 use rustix::fs::{fstatvfs, syncfs};
 
+use crate::annex::{self, folder_beside};
 use crate::sibling::{sibling, sibling_with_room};
-use crate::temporary::discard;
-use crate::tree::check_unmounted;
+use crate::temporary::{discard, part_path};
 use crate::tree::walk::walk;
-use crate::{folder_of, rename_new, sqlite};
+use crate::tree::{check_unmounted, remove};
+use crate::{rename_new, sqlite, torn};
 
 pub use crate::{sync_folder_of, taken};
 pub use previous::Replaced;
@@ -54,7 +56,8 @@ const TRIES: u32 = 16;
 /// nine unprotected copies, the oldest is removed first.
 ///
 /// Returns `None` if `path` does not exist, or is an empty directory, which is removed. The change is durable on
-/// return. If the process is killed, the content is complete under either the old or the new name.
+/// return. If the process is killed, the content is complete under either the old or the new name. A directory with an
+/// annex is emptied instead, and is torn meanwhile.
 ///
 /// # Errors
 /// `path` cannot be moved, for example because a file system is mounted there.
@@ -68,6 +71,19 @@ pub fn put_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
 /// As for [`put_aside`].
 pub fn keep_aside(path: &Path) -> Result<Option<PathBuf>, FileFault> {
     move_aside(path, protected_name)
+}
+
+/// Durably deletes the content of a torn path.
+pub fn delete_torn(path: &Path) -> Result<(), FileFault> {
+    let deleted = match annex::of(path).map(|_| part_path(path)) {
+        Some(part) => {
+            check_unmounted(path).and_then(|()| content::move_out(path, &part)).and_then(|()| remove(&part))
+        }
+        None => discard(path),
+    };
+    deleted.map_err(|error| FileFault::new("remove", path, &error))?;
+    sync_folder_of(path)?;
+    torn::unmark(path)
 }
 
 /// Durably turns the directory `from` into a protected copy of `path`, and returns its name.
@@ -89,7 +105,7 @@ fn protected_name(path: &Path) -> io::Result<PathBuf> {
 /// # Errors
 /// The free space is unknown, or a copy cannot be removed.
 pub fn make_room(path: &Path, bytes: u64) -> Result<Vec<PathBuf>, FileFault> {
-    let folder = folder_of(path);
+    let folder = &folder_beside(path);
     let failed = |error: io::Error| FileFault::new("make room in", folder, &error);
     let opened = File::open(folder).map_err(failed)?;
     let free = || -> Result<u64, FileFault> {
@@ -161,6 +177,14 @@ fn move_aside(path: &Path, choose: impl Fn(&Path) -> io::Result<PathBuf>) -> Res
     let path: &Path = &path.components().collect::<PathBuf>();
     let failed =
         |error: io::Error| FileFault::new("put aside", path, &error).hint("move it manually, or choose another path");
+    if annex::of(path).is_some() {
+        let empty = || {
+            check_unmounted(path)?;
+            content::move_aside(path, choose)
+        };
+        let aside = content::is_there(path).then(empty).transpose().map_err(failed)?;
+        return torn::unmark(path).map(|()| aside);
+    }
     // This call removes only empty directories.
     if fs::remove_dir(path).is_ok() {
         return sync_folder_of(path).map(|()| None);
@@ -264,7 +288,7 @@ fn free_name(path: &Path) -> io::Result<PathBuf> {
 /// Returns the names of the copies of a path that exist, in any order.
 #[doc(hidden)]
 pub fn copies(path: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder_of(path)).into_iter().flatten().flatten();
+    let entries = fs::read_dir(folder_beside(path)).into_iter().flatten().flatten();
     let names: BTreeSet<OsString> = entries.map(|entry| entry.file_name()).collect();
     let exists = |copy: &PathBuf| {
         let of_database = sqlite::SIDECARS.iter().map(|end| sqlite::with_end(copy, end));

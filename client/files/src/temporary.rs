@@ -17,8 +17,9 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 use uuid::Uuid;
 
+use crate::annex::folder_beside;
+use crate::rename_new;
 use crate::tree::{check_unmounted, remove};
-use crate::{folder_of, rename_new};
 
 /// File name prefix of a part.
 const START: &str = ".cairn-";
@@ -175,7 +176,7 @@ pub fn discard(path: &Path) -> io::Result<()> {
 }
 
 fn beside(target: &Path, end: &str) -> PathBuf {
-    folder_of(target).join(format!("{START}{}{end}", Uuid::now_v7().simple()))
+    folder_beside(target).join(format!("{START}{}{end}", Uuid::now_v7().simple()))
 }
 
 /// Returns whether `name` is that of a part or of a lock file.

@@ -1,6 +1,6 @@
 //! The marker of a *torn* path, whose content is incomplete.
 //!
-//! Two changes cannot be atomic: a patch in place, and the removal of a directory that overlayfs cannot rename. The
+//! Two changes cannot be atomic: a patch in place, and the replacement of a directory that cannot be renamed. The
 //! file `.NAME.cairn-torn` exists beside the path during both, and therefore outlives a kill. An agent moves a torn
 //! path aside, a save refuses it, and a load that replaces the path removes the marker.
 
@@ -14,6 +14,9 @@ use rustix::fs::Mode;
 use rustix::process::geteuid;
 
 use crate::{folder_of, sibling};
+
+/// The end of the marker's name.
+pub const TORN_SUFFIX: &str = ".cairn-torn";
 
 /// Marks `path` as torn. The marker is durable only once its directory is synced.
 pub fn mark(path: &Path) -> io::Result<()> {
@@ -42,14 +45,15 @@ pub fn is_marked(path: &Path) -> bool {
 /// Fails if `path`, or the target of a link there, is torn.
 pub fn check(path: &Path) -> Result<(), FileFault> {
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    if !is_marked(path) {
-        return Ok(());
-    }
+    // The annex may be that of another user.
+    let [_, in_annex] = sibling::places(path, ".", TORN_SUFFIX);
+    let found = if is_marked(path) { Some(marker(path)) } else { in_annex.exists().then_some(in_annex) };
+    let Some(marker) = found else { return Ok(()) };
     let message = format!("{} is incomplete, because a load into it has not finished", path.display());
-    let hint = format!("load it again with --force, or remove {} to use it as it is", marker(path).display());
+    let hint = format!("load it again with --force, or remove {} to use it as it is", marker.display());
     Err(FileFault::other(message).hint(hint))
 }
 
 fn marker(path: &Path) -> PathBuf {
-    sibling(path, ".", ".cairn-torn")
+    sibling(path, ".", TORN_SUFFIX)
 }

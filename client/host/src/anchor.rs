@@ -5,35 +5,46 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cairn_client_files::sibling;
 use cairn_client_files::synced::MARK_SUFFIX;
+use cairn_client_files::{annex, sibling};
 use cairn_client_mount::has_foreign_mount;
 use cairn_client_protocol::fault::FileFault;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
-/// The directory that contains the state and its mark, once an agent holds their lock. Clones share it.
+/// The directory that contains the state's mark, once an agent holds its lock. Clones share it.
 ///
 /// It is kept open, so that its inode number can neither change nor be reused.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Anchor(Arc<Mutex<Option<Arc<File>>>>);
+pub(crate) struct Anchor(Arc<Mutex<Option<Arc<Folder>>>>);
+
+#[derive(Debug)]
+struct Folder {
+    opened: File,
+    path: PathBuf,
+    is_annex: bool,
+}
 
 impl Anchor {
-    /// Records the directory that contains `state` now.
+    /// Records the directory that contains the mark of `state` now.
     pub(crate) fn set(&self, state: &Path) {
-        let open = |folder| OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(folder).ok();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state.parent().and_then(open).map(Arc::new);
+        let (path, is_annex) = (annex::folder_beside(state), annex::of(state).is_some());
+        let opened = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(&path).ok();
+        *self.lock() = opened.map(|opened| Arc::new(Folder { opened, path, is_annex }));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<Folder>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Checks that the siblings of `state` are still in that directory. The state itself may have been replaced.
     pub(crate) fn check_folder(&self, state: &Path) -> Result<(), FileFault> {
-        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let folder = state.parent().unwrap_or(state);
-        // Without a directory, each access reports its own error.
-        let (Some(Ok(before)), Ok(now)) = (held.map(|held| held.metadata()), fs::metadata(folder)) else {
-            return Ok(());
+        let Some(held) = self.lock().clone() else { return Ok(()) };
+        let (Ok(before), Ok(now)) = (held.opened.metadata(), fs::metadata(&held.path)) else {
+            // Without a parent, each access reports its own error. Without its annex, the state still has files.
+            return if held.is_annex { Err(covered(state)) } else { Ok(()) };
         };
         match (before.dev() == now.dev(), before.ino() == now.ino()) {
             (true, true) => Ok(()),
@@ -55,6 +66,10 @@ impl Anchor {
     /// Also checks that nothing is mounted on `state` itself. The agent's own mount must not be there.
     pub(crate) fn check(&self, state: &Path) -> Result<(), FileFault> {
         self.check_folder(state)?;
+        // A state with an annex may be a mount point, and a later mount would hide that annex.
+        if self.lock().as_ref().is_some_and(|held| held.is_annex) {
+            return Ok(());
+        }
         let about = statx(CWD, state, AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
         match about {
             Ok(about) if about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Err(covered(state)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_client_files::excluded::{Excluded, Occasion};
-use cairn_client_files::replaced;
+use cairn_client_files::{replaced, torn};
 use cairn_client_protocol::fault::{Cause, FileFault};
 
 use crate::state::StatePath;
@@ -44,7 +44,7 @@ impl Carrier {
 
     /// Returns the entries after a load. Without a state they keep waiting: alone, they would look like an emptied one.
     pub(crate) fn end_load(&self, occasion: Occasion) {
-        if !self.state.is_blank() {
+        if !self.state.is_blank() && !torn::is_marked(self.state.path()) {
             self.put_back(occasion);
         }
     }

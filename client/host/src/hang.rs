@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cairn_client_files::abandonable::SHORT_WRITE_MAX;
+use cairn_client_files::annex::folder_beside;
 use tempfile::tempfile_in;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -45,7 +46,7 @@ impl HangWatch {
         let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
         Self {
             spool: spool.into(),
-            other_disk: state.parent().filter(|folder| device(folder) != device(spool)).map(Into::into),
+            other_disk: Some(folder_beside(state)).filter(|folder| device(folder) != device(spool)),
             hangs: watch::Sender::new(Hangs { writes: 0, avoided: 0, worked_at: Instant::now() }),
         }
     }

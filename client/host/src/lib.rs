@@ -52,6 +52,7 @@ use std::sync::Arc;
 
 use cairn_client_agent::driver::{AgentConfig, SaveTerms};
 use cairn_client_agent::machine::Settings;
+use cairn_client_files::annex;
 use cairn_client_guard::child::Program;
 use cairn_client_guard::lock::Lock;
 use cairn_client_guard::slice::Slice;
@@ -294,6 +295,13 @@ fn check_mountable(state: &StatePath) -> Result<(), Report> {
     if state.kind() != Some(Kind::Tree) {
         let message = format!("--sync and --capture mount need a directory, and {} is none", state.path().display());
         return Err(Report::invalid(message, "keep the state in a directory of its own, and name it: --state DIR/"));
+    }
+    if annex::of(state.path()).is_some() {
+        let message = format!("--sync and --capture mount need to write the parent of {}", state.path().display());
+        return Err(Report::invalid(
+            message,
+            "give this user that right, or keep the state in a directory inside it",
+        ));
     }
     Ok(mount::check(state.path()).map_err(Fault::from)?)
 }

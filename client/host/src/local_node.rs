@@ -17,9 +17,8 @@ use cairn_store::name::Name;
 use cairn_store::node::{NodeName, Role};
 use tokio::time::{Instant, sleep};
 
-use super::nested::LOCK_SUFFIX;
 use super::staging::stand_in;
-use super::state::StatePath;
+use super::state::{LOCK_SUFFIX, StatePath};
 
 /// Longest wait for the processes of a previous agent to be killed.
 const UNGUARDED_MAX: Duration = Duration::from_secs(20);

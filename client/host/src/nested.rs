@@ -10,8 +10,7 @@ use cairn_client_guard::lock::Lock;
 use cairn_client_protocol::fault::FileFault;
 use rustix::fs::FileType;
 
-/// The end of the name of the hidden file that an agent locks beside its state.
-pub(super) const LOCK_SUFFIX: &str = ".agent";
+use crate::state::LOCK_SUFFIX;
 
 /// Checks that no running agent has its state inside the directory `outer`.
 pub(super) fn check_replaceable(outer: &Path) -> Result<(), FileFault> {

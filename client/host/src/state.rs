@@ -1,6 +1,7 @@
 //! The state path and the mark next to it.
 
 mod fingerprint;
+mod place;
 mod selected;
 
 use std::fs::{self, Metadata, OpenOptions};
@@ -14,12 +15,12 @@ use std::path::{Path, PathBuf};
 use cairn_client_agent::machine::{Mark, Print};
 use cairn_client_cut::Source;
 use cairn_client_files::replaced::{Replaced, sync_folder_of};
-use cairn_client_files::sibling;
 use cairn_client_files::source::SourceFile;
 use cairn_client_files::sqlite::{self, is_database};
 use cairn_client_files::synced::MARK_SUFFIX;
 use cairn_client_files::tree::sync::sync_tree;
 use cairn_client_files::tree::{self, Selection, pack_with, walk_selected};
+use cairn_client_files::{annex, sibling};
 use cairn_client_mount as mount;
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_client_terminal::destination::around_working_dir;
@@ -30,6 +31,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 
 use super::anchor::Anchor;
+pub(crate) use place::LOCK_SUFFIX;
 
 /// The fingerprint of a state that cannot be read. Its save will report the error.
 pub(crate) const UNREADABLE: Print = Print { file: 0, content: 0, sure: false };
@@ -81,7 +83,8 @@ impl StatePath {
         if mount::clear_stale(&path).map_err(Fault::from)? {
             tracing::warn!("removed the stale mount that a killed agent left at {}", path.display());
         }
-        let is_folder = given.as_os_str().as_bytes().ends_with(b"/");
+        // A directory with an annex cannot be missing, so being empty stands for that.
+        let is_folder = place::prepare(&path)? || given.as_os_str().as_bytes().ends_with(b"/");
         match fs::symlink_metadata(&path) {
             Ok(there) if there.is_file() && is_folder => {
                 let message = format!("{} is a file, but the trailing slash means a directory", path.display());
@@ -112,7 +115,7 @@ impl StatePath {
 
     /// Creates the missing directory, if the path was given with a trailing slash.
     pub(crate) fn create_folder(&self) -> Result<(), FileFault> {
-        let created = if self.is_folder { fs::create_dir(&self.path) } else { Ok(()) };
+        let created = if self.is_folder && self.kind().is_none() { fs::create_dir(&self.path) } else { Ok(()) };
         created.map_err(|error| FileFault::new("create", &self.path, &error))
     }
 
@@ -128,8 +131,7 @@ impl StatePath {
     /// Returns whether there is no state yet: the path does not exist, or is an empty directory given with a trailing
     /// slash.
     pub(crate) fn is_blank(&self) -> bool {
-        let empty = || fs::read_dir(&self.path).is_ok_and(|mut entries| entries.next().is_none());
-        self.kind().is_none() || self.is_folder && empty()
+        self.kind().is_none() || self.is_folder && annex::is_empty(&self.path)
     }
 
     /// Returns the absolute path.

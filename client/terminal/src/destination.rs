@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use cairn_client_files::annex;
 use cairn_client_files::replaced::taken;
 use cairn_store::name::Name;
 use clap::ValueEnum;
@@ -28,7 +29,7 @@ pub fn is_null(path: &Path) -> bool {
 /// there is none. An empty directory counts as absent.
 pub async fn may_replace(path: &Path, force: bool) -> Result<bool, Report> {
     let Ok(there) = fs::symlink_metadata(path) else { return Ok(force) };
-    let is_empty = there.is_dir() && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    let is_empty = there.is_dir() && annex::is_empty(path);
     if force || is_empty {
         return Ok(force);
     }

@@ -1,5 +1,6 @@
 //! One machine and a bucket. Each machine is a directory, and its state a file that the test writes for the program.
 
+mod annex;
 mod clusters;
 mod commands;
 mod guest;

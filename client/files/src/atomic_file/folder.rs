@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use rustix::fs::{CWD, FileType, RenameFlags, renameat_with};
 
-use crate::replaced::{Replaced, free_replaced, put_aside, relocate, spare_name};
+use crate::replaced::{Replaced, content, free_replaced, put_aside, relocate, spare_name};
 use crate::temporary::{self, discard};
 use crate::tree::sync::sync_tree;
-use crate::tree::walk::{Found, walk};
+use crate::tree::walk::{Found, open_root, walk};
 use crate::tree::{Fingerprint, check_unmounted};
-use crate::{folder_of, sqlite, sync_folder_of, taken, torn};
+use crate::{annex, sqlite, sync_folder_of, taken, torn};
 
 /// A temporary directory next to its destination, private to this user. It is removed if dropped before it is
 /// published.
@@ -28,7 +28,7 @@ pub struct AtomicFolder {
 impl AtomicFolder {
     /// Creates an empty temporary directory.
     pub fn create(target: &Path) -> Result<Self, FileFault> {
-        temporary::sweep(folder_of(target));
+        temporary::sweep(&annex::folder_beside(target));
         let folder = temporary::Folder::create(target).map_err(|error| FileFault::new("write to", target, &error))?;
         Ok(Self { folder, target: target.into() })
     }
@@ -50,13 +50,15 @@ impl AtomicFolder {
     pub fn publish(self, filled: &OwnedFd, force: bool, replaced: &Replaced) -> Result<(), Fault> {
         let content = Fingerprint::record(self.path(), filled);
         sync_tree(self.path(), self.folder.opened()).map_err(|error| self.failed(&error))?;
+        if annex::of(&self.target).is_some() {
+            return self.publish_content(content, force, replaced);
+        }
         match fs::rename(self.path(), &self.target) {
             Ok(()) => {}
             Err(error) if is_taken(&error) && force => {
-                let stays = self.replace(!self.is_known(content, replaced)).map_err(|error| {
-                    let hint = "move the existing content away, or choose another path";
-                    FileFault::new("replace", &self.target, &error).hint(hint)
-                })?;
+                // No fingerprint covers the files in another user's annex.
+                let keep = !self.is_known(content, replaced) || annex::exists(&self.target);
+                let stays = self.replace(keep).map_err(|error| self.not_replaced(&error))?;
                 match stays {
                     Some(stays) => replaced.set(stays),
                     None => replaced.set_removed(),
@@ -68,6 +70,27 @@ impl AtomicFolder {
         replaced.set_written(content);
         sync_folder_of(&self.target)?;
         Ok(torn::unmark(&self.target)?)
+    }
+
+    /// Works like [`AtomicFolder::publish`] for a destination that has an annex, and is torn meanwhile.
+    fn publish_content(self, new: Option<Fingerprint>, force: bool, replaced: &Replaced) -> Result<(), Fault> {
+        let target = &self.target;
+        if content::is_there(target) {
+            if !force {
+                return Err(taken(target));
+            }
+            let keep = torn::is_marked(target) || !self.is_known(new, replaced);
+            let empty = || {
+                check_unmounted(target)?;
+                content::move_aside(target, if keep { free_replaced } else { spare_name })
+            };
+            let aside = empty().map_err(|error| self.not_replaced(&error))?;
+            if keep || discard(&aside).is_err() { replaced.set(aside) } else { replaced.set_removed() }
+        }
+        let filled = content::move_in(self.path(), target).and_then(|()| open_root(target));
+        replaced.set_written(Fingerprint::record(target, &filled.map_err(|error| self.failed(&error))?.into()));
+        torn::unmark(target)?;
+        Ok(sync_folder_of(target)?)
     }
 
     /// Returns whether the directory at the target can be removed without losing data: it is unmodified since it was
@@ -130,6 +153,10 @@ impl AtomicFolder {
             return Err(error);
         }
         Ok(if keep || discard(&aside).is_err() { Some(aside) } else { None })
+    }
+
+    fn not_replaced(&self, error: &io::Error) -> FileFault {
+        FileFault::new("replace", &self.target, error).hint("move the existing content away, or choose another path")
     }
 
     fn failed(&self, error: &io::Error) -> FileFault {

@@ -8,15 +8,18 @@ use cairn_store::proc;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
 
+use crate::annex;
+
 /// Fails with `ResourceBusy` if `path` is a mount point or contains one. Symbolic links are not followed. Succeeds if
-/// the kernel's mount table cannot be read.
+/// the kernel's mount table cannot be read. A directory with an annex is never renamed, and so may be a mount point.
 pub fn check_unmounted(path: &Path) -> Result<()> {
     if fs::symlink_metadata(path)?.is_symlink() {
         return Ok(());
     }
     let Ok(mounts) = proc::mounts() else { return Ok(()) };
     let folder = fs::canonicalize(path)?;
-    match inside(&folder, mounts.into_iter().map(|mount| mount.point)).find(|point| !is_covered(point)) {
+    let is_obstacle = |point: &PathBuf| !is_covered(point) && (*point != folder || annex::of(path).is_none());
+    match inside(&folder, mounts.into_iter().map(|mount| mount.point)).find(is_obstacle) {
         None => Ok(()),
         Some(point) => {
             Err(Error::new(ErrorKind::ResourceBusy, format!("a file system is mounted at {}", point.display())))

@@ -17,6 +17,7 @@ use super::DEPTH_MAX;
 use super::entry::shown;
 use super::selection::Selection;
 use super::unpack::split;
+use crate::annex::is_left_out;
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 /// Maximum number of links to directories that one walk follows. Even without a loop, each level of links can
@@ -163,6 +164,9 @@ impl OpenDirectory {
             Err(Errno::NOENT) => return Ok(None),
             stat => stat.map_err(|error| Unread::new(path, error))?,
         };
+        if self.path.is_empty() && is_left_out(&self.folder, OsStr::from_bytes(name.to_bytes())) {
+            return Ok(None);
+        }
         let mut found = Found { folder: &self.folder, name, path, stat, is_followed: false, depth: self.depth };
         if selection.dereference && found.kind() == FileType::Symlink && !selection.excludes(path, false) {
             found.follow()?;
@@ -179,7 +183,7 @@ pub(crate) fn walk(root: &Path, visit: &mut dyn FnMut(&Found<'_>) -> ControlFlow
 }
 
 /// Visits the selected entries below `root` in name order, until `visit` breaks. Skips sockets, which hold no data,
-/// and entries that disappear before they are reached.
+/// an annex, and entries that disappear before they are reached.
 pub fn walk_selected(
     root: &Path,
     selection: &Selection,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_client_agent::driver::{AgentConfig, REQUEST_MAX};
 use cairn_client_agent::machine::{Lineage, Topic};
+use cairn_client_files::annex;
 use cairn_client_protocol::api::history::{HistoryStatus, ShowHistory, TakeOptions, Taken};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
@@ -233,7 +234,8 @@ fn trouble(status: &HistoryStatus) -> Option<String> {
 /// Refuses a path that would be saved with the state, and replaced with it.
 fn check_outside(state: &StatePath, path: &Path) -> Result<(), Report> {
     let resolve = |path: &Path| path.canonicalize().or_else(|_| absolute(path)).unwrap_or_else(|_| path.into());
-    if resolve(path).starts_with(resolve(state.path())) {
+    let is_in = |folder: &Path| resolve(path).starts_with(resolve(folder));
+    if is_in(state.path()) && !annex::of(state.path()).is_some_and(|annex| is_in(&annex)) {
         return Err(Report::invalid(format!("{} is inside the state", path.display()), "choose a path outside it"));
     }
     Ok(())

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use cairn_client_agent::machine::Print;
+use cairn_client_files::annex::is_left_out;
 use cairn_client_files::sqlite::is_database;
-use cairn_client_files::tree::{ENTRIES_MAX, Selection};
+use cairn_client_files::tree::{ENTRIES_MAX, Selection, open_root};
 use cairn_store::disk::open_regular;
 
 use super::{selected, sidecars};
@@ -55,7 +56,10 @@ pub(super) fn print(
         if there.is_dir() {
             let inside = fs::read_dir(&path)?.map(|entry| entry.map(|entry| (entry.path(), Some(entry))));
             let mut inside = inside.collect::<io::Result<Vec<_>>>()?;
-            inside.retain(|(path, _)| !is_index(path));
+            let top = (path == root).then(|| open_root(root)).transpose()?;
+            let is_left_out =
+                |path: &Path| top.as_ref().zip(path.file_name()).is_some_and(|(top, name)| is_left_out(top, name));
+            inside.retain(|(path, _)| !is_index(path) && !is_left_out(path));
             inside.sort_unstable_by(|(one, _), (other, _)| one.as_os_str().cmp(other.as_os_str()));
             pending.append(&mut inside);
         }

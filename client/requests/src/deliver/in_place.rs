@@ -20,11 +20,10 @@ use std::time::Duration;
 
 use cairn_client_files::blocking::blocking;
 use cairn_client_files::page_hashes::PageHashes;
-use cairn_client_files::replaced::{Replaced, put_aside};
-use cairn_client_files::temporary::discard;
+use cairn_client_files::replaced::{Replaced, delete_torn, put_aside};
 use cairn_client_files::tree::image::{Index, Update};
 use cairn_client_files::tree::{Attributes, Fingerprint};
-use cairn_client_files::{sqlite, sync_folder_of, torn, writers};
+use cairn_client_files::{sqlite, torn, writers};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::digest::{BlockTable, Digest, Mismatch, TableTracker};
 use cairn_store::patch::{Edit, Patch};
@@ -159,9 +158,7 @@ impl InPlace {
         if !torn::is_marked(&self.path) {
             return Ok(());
         }
-        discard(&self.path).map_err(|error| FileFault::new("remove", &self.path, &error))?;
-        sync_folder_of(&self.path)?;
-        torn::unmark(&self.path)
+        delete_torn(&self.path)
     }
 
     /// Returns room for the hashes of a whole delivery of `size` bytes, if they are to be kept.

@@ -6,8 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use cairn_client_files::annex::{folder_beside, is_empty};
+use cairn_client_files::taken;
 use cairn_client_files::tree::check_unmounted;
-use cairn_client_files::{folder_of, taken};
 use cairn_client_protocol::fault::{Fault, FileFault};
 use cairn_store::segment::Kind;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -50,7 +51,7 @@ impl Output {
                 "omit either the link or the range",
             ));
         }
-        let folder = folder_of(path);
+        let folder = &folder_beside(path);
         let hint = "create the directory first, or choose another path";
         match fs::metadata(folder) {
             Ok(there) if there.is_dir() => {
@@ -108,9 +109,4 @@ impl Output {
 /// Returns whether `path` is a directory or ends with a slash.
 fn is_folder(path: &Path) -> bool {
     path.as_os_str().as_bytes().ends_with(b"/") || fs::symlink_metadata(path).is_ok_and(|there| there.is_dir())
-}
-
-/// Returns whether a directory is empty.
-fn is_empty(folder: &Path) -> bool {
-    fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none())
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_client_files::folder_of;
+use cairn_client_files::annex::folder_beside;
 use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
 use cairn_client_protocol::api::Error;
 use cairn_client_protocol::api::history::{TakeOptions, Taken, Which};
@@ -86,7 +86,7 @@ pub(crate) async fn load(
     // The disk of the output is the likeliest to have room.
     let parent = match destination::is_stdout(out) || destination::is_null(out) {
         true => std::env::temp_dir(),
-        false => folder_of(destination::around_working_dir(out).as_deref().unwrap_or(out)).into(),
+        false => folder_beside(destination::around_working_dir(out).as_deref().unwrap_or(out)),
     };
     let node = EmbeddedNode::reading(store, &parent).await?;
     let client = node.client(globals.timeout());
