@@ -6,10 +6,12 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_client_agent::host::Fingerprint;
 use cairn_client_files::page_hashes::{hash_page, secret_hasher};
+use cairn_client_files::sqlite;
 use cairn_client_files::tree::image::{self, Entry, FileData, Index, PAGE, Placed};
 use cairn_client_files::tree::sync::{SYNCED_ALONE_MAX, sync_tree};
 use cairn_client_files::tree::walk::{followed, open_root};
@@ -86,7 +88,11 @@ impl Mirror {
         let mut warnings = Warnings::default();
         for entry in self.entries.iter() {
             match &entry.body {
-                Body::File => self.content(entry).map(drop)?,
+                Body::File => {
+                    if self.content(entry)?.is_database && self.excludes_log_of(shown(&entry.path)) {
+                        warnings.without_log.add(shown(&entry.path));
+                    }
+                }
                 Body::Link(link) if link.leads_out => warnings.outside.add(shown(&entry.path)),
                 Body::Special(kind) => warnings.add_special(*kind, shown(&entry.path)),
                 Body::Folder(_) | Body::Link(_) => {}
@@ -94,6 +100,14 @@ impl Mirror {
         }
         self.warnings = warnings.messages(&self.source.path);
         Ok(())
+    }
+
+    /// Returns whether the database at this relative path has a log or a journal that is not saved.
+    fn excludes_log_of(&self, database: &Path) -> bool {
+        let [journal, log, _index] = sqlite::sidecars(database);
+        let is_left_out =
+            |file: &PathBuf| !self.source.selection.includes_file(file) && self.source.path.join(file).exists();
+        [journal, log].iter().any(is_left_out)
     }
 
     /// Returns the checked entries of some inodes as they are saved, each with its inode. Files have no runs yet.

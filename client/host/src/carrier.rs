@@ -42,7 +42,8 @@ impl Carrier {
         Ok(aside)
     }
 
-    /// Returns the entries after a load. Without a state they keep waiting: alone, they would look like an emptied one.
+    /// Returns the entries after a load. They keep waiting while the state is missing or incomplete, because they must not
+    /// be taken for the state.
     pub(crate) fn end_load(&self, occasion: Occasion) {
         if !self.state.is_blank() && !torn::is_marked(self.state.path()) {
             self.put_back(occasion);

@@ -84,8 +84,8 @@ impl Notes {
     /// Prints a message from the state machine.
     pub(super) fn print(&self, note: Note) {
         let Note { topic, epoch, version, text, once } = note;
-        if topic == Topic::Claimed {
-            // The first save of an ownership shows that the files of an outage are safe.
+        if matches!(topic, Topic::Claimed | Topic::SaveFailed) {
+            // The first save of an ownership, or after a failure, shows that the files are safe again.
             self.next_save.lock().unwrap_or_else(PoisonError::into_inner).take();
         }
         if !matches!(topic, Topic::Applied | Topic::StandingBy) {
@@ -165,26 +165,25 @@ impl Drop for Notes {
 /// The printed messages whose repetitions are suppressed.
 #[derive(Default)]
 struct Printed {
-    /// The last message of each topic other than waiting.
+    /// The last message of each topic other than a wait or a failed save.
     last: BTreeMap<Topic, String>,
-    /// All causes of the current wait. Retries may alternate between them.
+    /// All causes of the current wait, and of the failed saves. Retries may alternate between them.
     waits: BTreeSet<String>,
 }
 
 impl Printed {
     /// Records a message, and returns whether to print it.
     fn is_new(&mut self, topic: Topic, text: &str) -> bool {
-        if topic != Topic::Waiting {
-            return self.last.insert(topic, text.into()).is_none_or(|before| before != text);
-        }
         // Messages that differ only in their figures, such as the remaining time of a lease, have the same cause.
         let cause = text.split(' ').filter(|word| !word.starts_with(|c: char| c.is_ascii_digit())).collect();
-        self.waits.len() < WAITS_MAX && self.waits.insert(cause)
+        match topic {
+            Topic::Waiting | Topic::SaveFailed => self.waits.len() < WAITS_MAX && self.waits.insert(cause),
+            _ => self.last.insert(topic, text.into()).is_none_or(|before| before != text),
+        }
     }
 
     /// Forgets reported problems, so that they are printed again if they recur.
     fn forget_troubles(&mut self) {
-        self.last.remove(&Topic::SaveFailed);
         self.waits.clear();
     }
 }

@@ -20,6 +20,8 @@ pub struct Warnings {
     pub untracked: Paths,
     /// Devices that a cut leaves out.
     pub(crate) devices: Paths,
+    /// SQLite databases that a cut has without their log or journal.
+    pub without_log: Paths,
 }
 
 impl Warnings {
@@ -44,7 +46,10 @@ impl Warnings {
             format!("writes through links that lead out of {root} are lost with this machine: {list}; move their targets into it")
         });
         let devices = self.devices.list().map(|list| format!("the devices in {root} are not saved: {list}"));
-        [outside, appended, pipes, untracked, devices].into_iter().flatten().collect()
+        let without_log = self.without_log.list().map(|list| {
+            format!("--exclude leaves out the log of a database in {root}, so its versions may lack rows or be corrupt: {list}")
+        });
+        [outside, appended, pipes, untracked, devices, without_log].into_iter().flatten().collect()
     }
 }
 

@@ -176,7 +176,7 @@ impl Series {
     ) -> Result<Staged, Fault> {
         let Staging { spool, damage, takes_patches, needs_pause, is_cancelled } = *staging;
         let (target, Source { path, kind, .. }) = (spool.writer()?, mirror.source().clone());
-        let failed = |error| FileFault::new("write to", target.path(), &error);
+        let failed = |error| FileFault::new("write to", spool.dir(), &error);
         (self.staged, self.form) = (self.staged + 1, Form::AlwaysWhole);
         mirror.take_missed();
         let is_tar = kind == Kind::Tree && !(takes_patches && (needs_pause || self.is_begun()));
