@@ -135,7 +135,8 @@ part s3 'global storage on two S3 servers' \
     'global::s3 global::seaweed:: global::bucket::server::'
 
 part bucket 'real programs continue from SeaweedFS, Azurite and a directory' \
-    "node/history node/src/history node/src/service/history node/src/env client/host $external/programs" 'programs::bucket::'
+    "node/history node/src/history node/src/service/history node/src/env client/host $external/programs" \
+    'programs::bucket:: programs::gitea::'
 
 part http 'the status page in a browser, Prometheus, and a load balancer' \
     "node/src/service node/src/support client/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \

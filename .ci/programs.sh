@@ -40,6 +40,8 @@ need_all_programs() {
     need etcdctl etcd-client
     need prometheus prometheus
     need rsync rsync
+    need git git
+    want gitea gitea
     # A second S3 server.
     want weed seaweedfs
     want_azurite

@@ -2,13 +2,14 @@
 //!
 //! Each file in `programs/` describes one program: its command line, how a client adds the records 1, 2, 3…, and how
 //! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`,
-//! `bucket` with `--to`, and `upgrade` changes the release under one of them.
+//! `bucket` and `gitea` with `--to`, and `upgrade` changes the release under one of them.
 //!
 //! `CAIRN_TEST_CUTS=200 cargo test-all --test extended programs::cuts_` recovers 200 cuts of each database
 //! instead of 3.
 
 mod bucket;
 mod etcd;
+mod gitea;
 mod losses;
 mod machine;
 mod postgres;
