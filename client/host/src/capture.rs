@@ -408,7 +408,9 @@ impl StateReader {
         options: SaveOptions<Staged>,
     ) -> Result<SaveOutcome, Fault> {
         let (options, Staged { content, kind, parent, number, .. }) = options.with_source(());
-        let may_use_reserve = !self.setup.may_be_running(self.pauser.get().as_deref());
+        // A whole version before the first start would leave the program too little room.
+        let is_first = parent.is_none() && lock(&self.known).launched.is_none();
+        let may_use_reserve = !is_first && !self.setup.may_be_running(self.pauser.get().as_deref());
         let options = SaveOptions { parent, may_use_reserve, ..options };
         let saved = match content {
             Content::Spooled(file) => {

@@ -101,10 +101,10 @@ impl Service {
             let inline = inline.map(Bytes::from_owner);
             let save =
                 Save { core: core.clone(), caller: caller.clone(), request: request.into(), details, inline, meter };
-            let loan = save.details.may_use_reserve.then(|| core.storage.space.lend());
+            let permit = save.details.may_use_reserve.then(|| core.storage.space.permit_reserve());
             let saved =
-                save.run().await.map_err(|error| with_usable_hint(save.with_guest_hint(error), &save.details));
-            drop(loan);
+                save.run().await.map_err(|error| with_usable_hint(save.with_embedded_hint(error), &save.details));
+            drop(permit);
             caller.audit("save", save.request.name.as_str(), Some(id), saved.as_ref().err());
             match &saved {
                 Ok(_) => core.metrics.saved(core.env.clock.now().saturating_sub(begun)),

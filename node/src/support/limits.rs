@@ -44,8 +44,8 @@ pub struct Limits {
     pub uses_patches: bool,
     /// Disk space that saves leave free, in bytes (R17).
     pub reserve: u64,
-    /// Whether the disk belongs to a program, whose reserve stays free too. Only an embedded node sets it.
-    pub is_guest: bool,
+    /// Whether this is the node of one command. It shares the disk with a program, whose reserve stays free too.
+    pub is_embedded: bool,
     /// Growth of the metadata from which only local keys can register names, in bytes.
     pub metadata: u64,
     /// Time without a heartbeat reply after which the leader marks a node down.
@@ -120,7 +120,7 @@ impl Default for Limits {
             log_part_bytes: cairn_store::commit_log::LOG_PART_BYTES,
             uses_patches: true,
             reserve: 64 << 20,
-            is_guest: false,
+            is_embedded: false,
             metadata: 1 << 30,
             down_after: Duration::from_secs(3),
             repair_after: Duration::from_secs(600),

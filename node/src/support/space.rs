@@ -31,17 +31,17 @@ pub struct Space {
     asked: Notify,
     /// The sum of all promises, in bytes.
     promised: AtomicU64,
-    /// The number of loans.
-    loans: AtomicU64,
+    /// The number of permits to use the program's reserve.
+    permits: AtomicU64,
 }
 
 /// The right of all writes to use the program's reserve, because no program runs. It ends when dropped.
 #[derive(Debug)]
-pub struct Loan<'a>(&'a Space);
+pub struct ReservePermit<'a>(&'a Space);
 
-impl Drop for Loan<'_> {
+impl Drop for ReservePermit<'_> {
     fn drop(&mut self) {
-        self.0.loans.fetch_sub(1, Ordering::Relaxed);
+        self.0.permits.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -65,7 +65,7 @@ impl Space {
             seen: watch::Sender::new(Measurement { free: None, reserve, program_reserve: 0, low: false, at: now }),
             asked: Notify::new(),
             promised: AtomicU64::new(0),
-            loans: AtomicU64::new(0),
+            permits: AtomicU64::new(0),
         }
     }
 
@@ -77,15 +77,15 @@ impl Space {
     /// Returns the number of bytes that saves must leave free: the disk's reserve, and the space that is promised.
     pub fn reserve(&self) -> u64 {
         let Measurement { reserve, program_reserve, .. } = self.seen();
-        let is_lent = self.loans.load(Ordering::Relaxed) > 0;
-        let kept = if is_lent { reserve } else { reserve.max(program_reserve) };
+        let is_permitted = self.permits.load(Ordering::Relaxed) > 0;
+        let kept = if is_permitted { reserve } else { reserve.max(program_reserve) };
         kept.saturating_add(self.promised.load(Ordering::Relaxed))
     }
 
     /// Lets writes use the program's reserve.
-    pub fn lend(&self) -> Loan<'_> {
-        self.loans.fetch_add(1, Ordering::Relaxed);
-        Loan(self)
+    pub fn permit_reserve(&self) -> ReservePermit<'_> {
+        self.permits.fetch_add(1, Ordering::Relaxed);
+        ReservePermit(self)
     }
 
     /// Makes all other writes leave `bytes` more bytes free (R17).

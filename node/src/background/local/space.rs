@@ -24,7 +24,7 @@ pub async fn watch_space(core: Arc<Core>) {
         let measure = |disk: &Disk| Ok((disk.snapshot_bytes(), disk.space()?));
         if let Ok((snapshot, space)) = core.env.on_disk(measure).await {
             let reserve = snapshot.map_or(core.storage.space.seen().reserve, |size| reserve(&core.limits, size));
-            let program_reserve = if core.limits.is_guest { program_reserve(space.total) } else { 0 };
+            let program_reserve = if core.limits.is_embedded { program_reserve(space.total) } else { 0 };
             let free = usable(space);
             let low = free < reserve;
             let before =

@@ -41,8 +41,8 @@ pub(super) fn full_disk(cause: &io::Error) -> Error {
 
 impl Save {
     /// Replaces [`FREE_SPACE`] on an embedded node, whose user has no cluster to tidy.
-    pub(super) fn with_guest_hint(&self, error: Error) -> Error {
-        match self.core.limits.is_guest && error.hint.as_deref() == Some(FREE_SPACE) {
+    pub(super) fn with_embedded_hint(&self, error: Error) -> Error {
+        match self.core.limits.is_embedded && error.hint.as_deref() == Some(FREE_SPACE) {
             true => error.hint("free some space, or choose another disk with --node-dir"),
             false => error,
         }

@@ -33,7 +33,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time without an entry in the log. The renewals of a default lease come earlier, and spare an idle disk these writes.
 const TICK: Duration = Duration::from_secs(30);
 /// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
-/// The reserve is only that of its log, because a guest also leaves the program's.
+/// The reserve is only that of its log, because the node also leaves the program's.
 const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
 listen.unix = ""
@@ -68,7 +68,7 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
     // The variables of this machine's own node must not apply.
     let mut config = Config::parse(SETTINGS, &dir.join("cairnd.toml"), &flags, [])?;
-    config.limits.is_guest = true;
+    config.limits.is_embedded = true;
     config.limits.tick = TICK;
     // No other member can lag behind, and each start reads the whole log.
     config.raft.log_kept = 0;

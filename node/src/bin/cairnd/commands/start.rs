@@ -40,7 +40,7 @@ const WORKERS_MAX: usize = 4;
 const BLOCKING_PER_TRANSFER: usize = 7;
 const BLOCKING_SPARE: usize = 64;
 /// Size of each file of an embedded node's log, in bytes. The newest one is also held in memory.
-const GUEST_CHUNK_BYTES: usize = 1 << 20;
+const EMBEDDED_CHUNK_BYTES: usize = 1 << 20;
 /// Time that blocking work gets to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks that the data directory still exists.
@@ -77,7 +77,7 @@ pub(crate) fn run_node(mut config: Config, peers: &[String], die_with_parent: Op
     config.limits.connections = descriptors::raise(config.limits.connections);
     let cores = std::thread::available_parallelism().map_or(WORKERS_MIN, usize::from);
     // An embedded node has one client, and a second worker would only be woken up for nothing.
-    let workers = if config.limits.is_guest { 1 } else { cores.clamp(WORKERS_MIN, WORKERS_MAX) };
+    let workers = if config.limits.is_embedded { 1 } else { cores.clamp(WORKERS_MIN, WORKERS_MAX) };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
         .max_blocking_threads(
@@ -110,8 +110,8 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     }
     // Open the log first: on a full disk it releases its ballast, and the catalogue needs some of that space.
     let mut tuning = LogTuning::default();
-    if config.limits.is_guest {
-        tuning.chunk_bytes = GUEST_CHUNK_BYTES;
+    if config.limits.is_embedded {
+        tuning.chunk_bytes = EMBEDDED_CHUNK_BYTES;
     }
     #[cfg(all(feature = "crash-points", debug_assertions))]
     let tuning = crash::tuned(tuning)?;
