@@ -24,8 +24,9 @@ pub(crate) async fn upload(
 ) -> Result<u64, Error> {
     let key = history.key(step);
     let (envelope, header) = Envelope::create(&history.secrets, &key, history.host.random());
-    let rest =
-        Frames { envelope, preface: preface.encode()?.into(), ranges: preface.patch.data().collect(), content };
+    let is_large = preface.patch.data_bytes() > FRAME_BYTES as u64;
+    let ranges = preface.patch.data().collect();
+    let rest = Frames { envelope, preface: preface.encode()?.into(), ranges, content, is_large };
     let size_max = size_max(rest.preface.len() as u64 + preface.patch.data_bytes());
     let frames = stream::try_unfold(rest, |rest| async move {
         Ok::<_, Error>(if rest.is_empty() {
@@ -46,6 +47,8 @@ struct Frames {
     preface: Bytes,
     ranges: VecDeque<Range<u64>>,
     content: Arc<dyn ReadAt>,
+    /// Whether the data takes more than one frame.
+    is_large: bool,
 }
 
 impl Frames {
@@ -55,7 +58,10 @@ impl Frames {
 
     fn split_first(mut self) -> io::Result<(Bytes, Self)> {
         let mut frame = self.preface.split_to(self.preface.len().min(FRAME_BYTES)).to_vec();
-        while frame.len() < FRAME_BYTES
+        // Each new writer reads the prefaces of the whole path, and should not get a full frame of data with each.
+        let takes_data = frame.is_empty() || !self.is_large;
+        while takes_data
+            && frame.len() < FRAME_BYTES
             && let Some(range) = self.ranges.front_mut()
         {
             let filled = frame.len();
