@@ -6,6 +6,8 @@ const RESERVE_BYTES_MAX: u64 = 64 << 20;
 const RESERVE_DIVISOR: u64 = 16;
 /// A disk is tight once its room exceeds a second base by less than this fraction.
 const MARGIN_DIVISOR: u64 = 8;
+/// The smallest margin, in bytes. A patch takes its size three times: in the agent, in the spool and in the stack.
+const MARGIN_BYTES_MIN: u64 = 16 << 20;
 /// An early compaction must free this fraction of the state, which bounds the bytes that it writes for each changed one.
 const WASTE_DIVISOR: u64 = 32;
 /// It must also free more than the records of a new stack take, in bytes.
@@ -20,7 +22,7 @@ pub fn program_reserve(total: u64) -> u64 {
 
 /// Returns whether the next patches may take the `room` that a second base of `size` bytes needs.
 pub fn is_tight(room: u64, size: u64) -> bool {
-    room < size.saturating_add(size / MARGIN_DIVISOR)
+    room < size.saturating_add(MARGIN_BYTES_MIN.max(size / MARGIN_DIVISOR))
 }
 
 /// Returns whether a stack gets its new base now, because there will soon be no room for it. That frees `waste` bytes.

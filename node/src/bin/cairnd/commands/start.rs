@@ -41,6 +41,8 @@ const BLOCKING_PER_TRANSFER: usize = 7;
 const BLOCKING_SPARE: usize = 64;
 /// Size of each file of an embedded node's log, in bytes. The newest one is also held in memory.
 const EMBEDDED_CHUNK_BYTES: usize = 1 << 20;
+/// Space that an embedded node sets aside for its next start, in bytes.
+const EMBEDDED_BALLAST_BYTES: u64 = 4 << 20;
 /// Time that blocking work gets to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks that the data directory still exists.
@@ -112,6 +114,7 @@ async fn serve(config: &Config, peers: &[String]) -> Result<(), Failure> {
     let mut tuning = LogTuning::default();
     if config.limits.is_embedded {
         tuning.chunk_bytes = EMBEDDED_CHUNK_BYTES;
+        tuning.ballast_bytes = EMBEDDED_BALLAST_BYTES;
     }
     #[cfg(all(feature = "crash-points", debug_assertions))]
     let tuning = crash::tuned(tuning)?;
