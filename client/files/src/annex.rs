@@ -50,6 +50,23 @@ pub fn create(path: &Path) -> io::Result<()> {
     }
 }
 
+/// The annex of one load. It is removed on drop, unless it has files.
+pub struct TemporaryAnnex(PathBuf);
+
+impl TemporaryAnnex {
+    /// Creates the annex of `path`, if that needs one and has none.
+    pub fn create(path: &Path) -> Option<Self> {
+        (is_needed(path) && !exists(path) && create(path).is_ok()).then(|| Self(path.join(ANNEX)))
+    }
+}
+
+impl Drop for TemporaryAnnex {
+    fn drop(&mut self) {
+        // This call removes only an empty directory.
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
 /// Returns the directory for the files that Cairn keeps beside `path`.
 pub fn folder_beside(path: &Path) -> PathBuf {
     of(path).unwrap_or_else(|| folder_of(path).into())

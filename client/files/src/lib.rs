@@ -82,7 +82,8 @@ pub fn taken(path: &Path) -> Fault {
     let hint = if fs::symlink_metadata(path).is_ok_and(|there| there.is_dir()) {
         // Strip a trailing slash.
         let name: PathBuf = path.components().collect();
-        format!("choose another path; with --force the directory is kept as {}.replaced", name.display())
+        let kept = sibling(&name, "", ".replaced");
+        format!("choose another path; with --force the directory is kept as {}", kept.display())
     } else {
         "choose another path; --force overwrites the file".to_owned()
     };

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 #[cfg(feature = "kubernetes")]
+use cairn_client_files::annex::TemporaryAnnex;
 use cairn_client_kubernetes::args::KubernetesCommand;
 use cairn_client_protocol::api::Outcome;
 use cairn_client_requests::connection::Client;
@@ -187,10 +188,13 @@ async fn run_command(
             Some(store) => Box::pin(bucket::save(&globals, &store, *args, output)).await,
             None => save::run(&client, node, *args, output).await,
         },
-        Command::Load(args) => match args.store() {
-            Some(store) => Box::pin(bucket::load(&globals, &store, *args, output)).await,
-            None => load::run(&client, *args, output).await,
-        },
+        Command::Load(args) => {
+            let _annex = args.out.as_deref().filter(|_| !args.names.is_set()).and_then(TemporaryAnnex::create);
+            match args.store() {
+                Some(store) => Box::pin(bucket::load(&globals, &store, *args, output)).await,
+                None => load::run(&client, *args, output).await,
+            }
+        }
         Command::Ls(args) => ls::run(&client, args, output).await,
         Command::Show(args) => show::show(&client, args, output).await,
         Command::History(args) => match args.store() {

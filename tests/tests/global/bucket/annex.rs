@@ -46,8 +46,9 @@ fn mount_point_in_a_closed_parent_is_saved_rolled_back_and_continued_elsewhere()
     assert_eq!(agent.until_output("found "), "good photo lost+found media sealed 750 555");
     agent.end().expect(0);
     assert_eq!(files::names(&bucket.folder("a")), ["app"]);
-    bucket.cairn("load app --from URL --out loaded").expect(0);
-    assert_eq!(files::names(&bucket.folder("loaded")), ["sealed"]);
+    let loaded = own_folder(&bucket, account, "loaded");
+    Run::of(&mut bucket.command_as(account, "load app --from URL --out loaded")).expect(0);
+    assert_eq!(files::names(&loaded), ["sealed"]);
 
     fs::write(bucket.folder("b/app").join("unsaved"), "mine").unwrap();
     let other = own_folder(&bucket, account, "b/app");
