@@ -121,7 +121,9 @@ pub(super) async fn unpin<H: Host>(agent: &Agent<'_, H>, version: Version) -> Ev
 pub(super) async fn safeguard<H: Host>(agent: &Agent<'_, H>, version: Version, cause: Cause) -> Event {
     if cause == Cause::Changed {
         let state = agent.config.settings.state.display();
-        tracing::warn!("{state} was changed during a stop; a rollback to version {version} undoes that");
+        tracing::warn!(
+            "{state} was changed during a stop, or --exclude has changed; a rollback to version {version} undoes that"
+        );
     }
     // The mark already shows a crash, and a second one must not make the descent unknown.
     if cause != Cause::Crashed {
