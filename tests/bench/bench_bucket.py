@@ -11,7 +11,7 @@ import database
 import lag
 import store
 from processes import cpu_seconds, memory_mib, output
-from replicators import Cairn, Litestream
+from replicators import Cairn, Litestream, Replicator
 from results import Result
 from settings import MIB, Scale
 
@@ -32,6 +32,12 @@ def compare(title: str, unit: str, values: list[float]) -> Result:
     return Result(f"SQLite to a bucket: {title}", unit, [cairn], "Litestream", [litestream])
 
 
+def cpu_per_minute(tools: list[Replicator], seconds: int) -> list[float]:
+    before = [cpu_seconds(tool.pids()) for tool in tools]
+    time.sleep(seconds)
+    return [(cpu_seconds(tool.pids()) - earlier) * 60 / seconds for tool, earlier in zip(tools, before, strict=True)]
+
+
 def sqlite(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     os.environ.update(store.ENVIRONMENT, CAIRN_GLOBAL_KEY=output(["cairn", "global", "key"]))
     port = store.start(cleanup)
@@ -43,12 +49,11 @@ def sqlite(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     time.sleep(scale.bucket_warmup_seconds)
     avoid_compaction(scale.bucket_seconds)
 
-    cpu_before = {tool: cpu_seconds(tool.pids()) for tool in tools}
     begun = time.monotonic()
-    time.sleep(scale.bucket_seconds)
+    cpu = cpu_per_minute(tools, scale.bucket_seconds)
     ended = time.monotonic()
     minutes = (ended - begun) / 60
-    yield compare("CPU time", "s/min", [(cpu_seconds(tool.pids()) - cpu_before[tool]) / minutes for tool in tools])
+    yield compare("CPU time", "s/min", cpu)
     yield compare("memory", "MiB", [memory_mib(tool.pids()) for tool in tools])
     yield compare("PUT and LIST", "/min", [tool.puts_and_lists(begun, ended) / minutes for tool in tools])
     yield compare("uploaded changes", "MiB/min", [tool.uploaded_bytes(begun, ended) / MIB / minutes for tool in tools])
@@ -56,6 +61,10 @@ def sqlite(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     database.STOP_FILE.touch()
     for tool in tools:
         tool.process.wait_until(Path(f"{tool.path}.done").exists)
+    time.sleep(scale.bucket_warmup_seconds)
+    avoid_compaction(scale.bucket_seconds)
+    yield compare("CPU time with an idle program", "s/min", cpu_per_minute(tools, scale.bucket_seconds))
+    for tool in tools:
         tool.process.stop()
     yield compare("lag", "s", [lag.median(tool, begun, ended, scale.lag_samples) for tool in tools])
     for tool in tools:

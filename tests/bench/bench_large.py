@@ -26,8 +26,8 @@ COUNT_AND_SUMS = """
     from pgbench_history"""
 
 
-def postgres(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
-    """Runs pgbench through the loss of a node, its repair and a takeover."""
+def start_pair(cleanup: ExitStack, scale: Scale) -> tuple[Cluster, dict[str, Agent]]:
+    """Starts a large database on n1, and its standby on n2."""
     create_database(cleanup, "state-n1", scale.large_pgbench_scale, "--data-checksums")
     output(["sync", "--file-system", "."])
     cluster = Cluster(cleanup, as_user=AS_USER)
@@ -35,6 +35,25 @@ def postgres(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     agents["n1"].wait_until(agents["n1"].pauses_ms)
     agents["n2"] = start_agent(cluster, "n2", "state-n2", STANDBY)
     agents["n2"].wait_for("applied")
+    return cluster, agents
+
+
+def first_version(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
+    """Measures how long the writes after a takeover stay unsaved, from the start of the server."""
+    cluster, agents = start_pair(cleanup, scale)
+    Process(cleanup, "clients", ["sh", "-c", RUN_CLIENTS])
+    time.sleep(scale.large_seconds / 20)
+    owner, standby = roles(cluster)
+    cluster.kill(owner, agents[owner])
+    agents[standby].wait_for("started")
+    started = time.monotonic()
+    agents[standby].wait_for("saved", len(agents[standby].events("saved")) + 1)
+    yield Result("First version after a takeover", "s", [time.monotonic() - started])
+
+
+def postgres(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
+    """Runs pgbench through the loss of a node, its repair and a takeover."""
+    cluster, agents = start_pair(cleanup, scale)
     clients = Process(cleanup, "clients", ["sh", "-c", RUN_CLIENTS])
     begun = time.monotonic()
 

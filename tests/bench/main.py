@@ -1,7 +1,7 @@
 """Runs the workloads, each in a temporary directory of its own.
 
 Each module `bench_*` holds a family of workloads. A workload yields results, and raises an exception if a check fails.
-`dev_cluster` and `processes` start the programs. Cairn saves the applications `writers`, `database` and `ranks`.
+`dev_cluster` and `processes` start the programs. Cairn saves `writers`, `database`, `guest` and `ranks`.
 `store`, `proxy`, `replicators` and `lag` serve the workload `bucket`. `page` renders the results.
 """
 
@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import bench_bucket
+import bench_footprint
 import bench_kubernetes
 import bench_large
 import bench_nodes
@@ -50,8 +51,12 @@ DEFAULT: dict[str, Workload] = {
 }
 ONLY_BY_NAME: dict[str, Workload] = {
     "large-postgres": bench_large.postgres,
+    "large-takeover": bench_large.first_version,
     "large-directory": bench_large.directory,
     "large-file": bench_large.file,
+    "footprint-state": bench_footprint.large_state,
+    "footprint-share": bench_footprint.share,
+    "footprint-pauses": bench_footprint.checkpoints,
 }
 WORKLOADS = DEFAULT | ONLY_BY_NAME
 

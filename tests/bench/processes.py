@@ -64,6 +64,12 @@ def cpu_seconds(pids: list[int]) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
+def io_bytes(pids: list[int]) -> int:
+    """Returns the bytes that processes and their reaped children have read and written, including those from caches."""
+    lines = (line.split() for pid in pids for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return sum(int(value) for key, value in lines if key in ("rchar:", "wchar:"))
+
+
 @contextmanager
 def workspace(parent: str | None = None) -> Iterator[ExitStack]:
     """Enters a temporary directory and replaces the environment, so that no tool finds the user's cluster or keys."""

@@ -36,6 +36,12 @@ class Scale:
     large_files: int = 10_000
     large_pgbench_scale: int = 137
     large_seconds: int = 600
+    footprint_disk_mib: int = 5120
+    share_disk_mib: int = 1100
+    shares_percent: tuple[int, ...] = (20, 28, 35, 45)
+    checkpoint_mib: int = 512
+    # A checkpoint follows about every 11 s.
+    checkpoint_seconds: int = 45
 
 
 FULL = Scale()
@@ -60,4 +66,9 @@ QUICK = Scale(
     large_files=100,
     large_pgbench_scale=1,
     large_seconds=20,
+    footprint_disk_mib=256,
+    share_disk_mib=256,
+    shares_percent=(2,),
+    checkpoint_mib=2,
+    checkpoint_seconds=3,
 )
