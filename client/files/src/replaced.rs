@@ -57,7 +57,7 @@ const TRIES: u32 = 16;
 ///
 /// Returns `None` if `path` does not exist, or is an empty directory, which is removed. The change is durable on
 /// return. If the process is killed, the content is complete under either the old or the new name. A directory with an
-/// annex is emptied instead, and is torn meanwhile.
+/// annex stays, and is torn while its entries move.
 ///
 /// # Errors
 /// `path` cannot be moved, for example because a file system is mounted there.
