@@ -13,8 +13,8 @@ mod serve;
 use std::process::ExitCode;
 use std::time::Duration;
 
-#[cfg(feature = "kubernetes")]
 use cairn_client_files::annex::TemporaryAnnex;
+#[cfg(feature = "kubernetes")]
 use cairn_client_kubernetes::args::KubernetesCommand;
 use cairn_client_protocol::api::Outcome;
 use cairn_client_requests::connection::Client;
