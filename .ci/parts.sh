@@ -42,7 +42,6 @@ part lint 'clippy with the other sets of features, and rustdoc' "$manifests clip
 part_lint() {
     # Tests are built with crash points and Kubernetes, and users build without them.
     cargo clippy --workspace --bins --locked -- -D warnings
-    cargo clippy -p cairn-client --bins --locked -- -D warnings
     cargo clippy -p cairn-client --lib --no-default-features --locked -- -D warnings
     RUSTDOCFLAGS="-D warnings --cfg tokio_unstable" cargo doc --workspace --no-deps --locked
 }
