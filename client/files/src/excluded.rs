@@ -25,6 +25,7 @@ use rustix::process::geteuid;
 
 use crate::annex::is_left_out;
 use crate::replaced::{copy_metadata, keep_as_copy, path_through, relocate};
+use crate::tree::sync::sync;
 use crate::tree::walk::open_below;
 use crate::tree::{DEPTH_MAX, Selection, open_root, remove, walk_selected};
 use crate::{folder_of, sibling, sqlite};
@@ -260,12 +261,4 @@ fn keeping_time(folder: &File, change: impl FnOnce() -> io::Result<()>) -> io::R
     // Only the owner may set the time. Without it, the next load is whole instead of a patch.
     let _ = folder.set_modified(modified);
     changed
-}
-
-fn sync(folder: &File) -> io::Result<()> {
-    match folder.sync_all() {
-        // Some file systems cannot sync a directory.
-        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
-        synced => synced,
-    }
 }

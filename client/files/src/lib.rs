@@ -70,11 +70,8 @@ pub fn parts(bytes: Range<u64>) -> impl Iterator<Item = Range<u64>> {
 /// The directory cannot be opened or synced.
 pub fn sync_folder_of(target: &Path) -> Result<(), FileFault> {
     let folder = &annex::folder_beside(target);
-    match File::open(folder).and_then(|folder| folder.sync_all()) {
-        // Some file systems cannot sync a directory. The files in it are durable regardless.
-        Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(FileFault::new("sync", folder, &error)),
-        _ => Ok(()),
-    }
+    let synced = File::open(folder).and_then(|folder| tree::sync::sync(&folder));
+    synced.map_err(|error| FileFault::new("sync", folder, &error))
 }
 
 /// Returns the error for a path that is in use.

@@ -19,7 +19,7 @@ use super::relocate::{copy_metadata, relocate};
 use super::{free_name, protected_name};
 use crate::annex::{self, ANNEX, is_left_out};
 use crate::tree::walk::open_root;
-use crate::{rename_new, sibling, torn};
+use crate::{rename_new, sibling, torn, tree};
 
 /// The mode bits with which its owner can change a directory.
 const OWNER_ALL: u32 = 0o700;
@@ -126,9 +126,5 @@ fn make_writable(folder: &Path, about: &Metadata) -> io::Result<()> {
 }
 
 fn sync(folder: &Path) -> io::Result<()> {
-    match File::open(folder)?.sync_all() {
-        // Some file systems cannot sync a directory.
-        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
-        synced => synced,
-    }
+    tree::sync::sync(&File::open(folder)?)
 }

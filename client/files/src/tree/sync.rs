@@ -94,7 +94,8 @@ fn sync_each(root: &Path, sync: impl Fn(&File) -> io::Result<()> + Sync) -> io::
     failure.into_inner().map_or(Ok(is_complete), Err)
 }
 
-fn sync(file: &File) -> io::Result<()> {
+/// Makes a file durable, or the entries of a directory.
+pub(crate) fn sync(file: &File) -> io::Result<()> {
     match file.sync_all() {
         // Some file systems cannot sync a directory.
         Err(error) if error.kind() == ErrorKind::InvalidInput && file.metadata()?.is_dir() => Ok(()),
