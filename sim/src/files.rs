@@ -291,6 +291,14 @@ impl Files {
         *self = Self::new(self.capacity);
     }
 
+    /// Durably sets the length of a file that is durable and has a name.
+    pub fn resize(&mut self, file: &File, length: u64) -> io::Result<()> {
+        self.fitting(length.saturating_sub(file.space()))?;
+        self.used = self.used - file.space() + length;
+        file.resize(usize::try_from(length).map_err(|_| ErrorKind::StorageFull)?);
+        Ok(())
+    }
+
     fn fitting(&mut self, bytes: u64) -> io::Result<u64> {
         if bytes <= self.free() {
             return Ok(bytes);

@@ -40,6 +40,7 @@ mod aligned;
 mod commit_log;
 mod deferred;
 mod direct;
+mod edit;
 mod fs_type;
 mod histories;
 mod holes;
@@ -93,7 +94,7 @@ pub use stack::{
     CopyUsage, Damage, Extents, PatchWriter, PatchedCopy, Position, STACK_KIND, StackUsage, Tail, UnitsWriter,
     Unpublished,
 };
-pub use system::{Appender, FileSystem, Names, NewFile, Overwriter};
+pub use system::{Appender, Editor, FileSystem, Names, NewFile, Overwriter};
 pub use tar_file::open_object;
 pub use toc::{CopyInfo, PATCHED_TOC_KIND, TOC_KIND, Toc};
 pub use write::SegmentWriter;

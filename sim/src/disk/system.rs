@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::BLOCK_BYTES;
 use cairn_store::disk::{
-    AlignedBuffer, Allocation, Appender, FileSystem, Holes, Names, NewFile, Overwriter, ReadAt, Space,
+    AlignedBuffer, Allocation, Appender, Editor, FileSystem, Holes, Names, NewFile, Overwriter, ReadAt, Space,
 };
 use cairn_store::id::{CopyId, StackId};
 
@@ -174,6 +174,15 @@ impl FileSystem for MemFileSystem {
         Ok(Box::new(MemWriter { system: self.clone(), path: path.to_owned(), offset: 0, file }))
     }
 
+    fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>> {
+        let path = self.inside(path)?;
+        let file = self.for_read()?.files.open(path)?;
+        if file.links() > 1 {
+            return Err(ErrorKind::ResourceBusy.into());
+        }
+        Ok(Box::new(MemWriter { system: self.clone(), path: path.to_owned(), offset: 0, file }))
+    }
+
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
         Ok(Box::new(self.make("draft", path, 0)?))
     }
@@ -258,6 +267,25 @@ impl Overwriter for MemWriter {
     }
 }
 
+impl Editor for MemWriter {
+    fn resize(&mut self, size: u64) -> io::Result<()> {
+        self.system.step("resize", &self.path)?.files.resize(&self.file, size)
+    }
+
+    fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let _state = self.system.step("edit", &self.path)?;
+        self.file.edit(usize::try_from(offset).map_err(io::Error::other)?, bytes)
+    }
+
+    fn clear(&mut self, bytes: Range<u64>) -> io::Result<()> {
+        self.write_at(&vec![0; bytes.clone().count()], bytes.start)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.system.sync_file(&self.path, &self.file)
+    }
+}
+
 impl NewFile for MemWriter {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.system.step("append", &self.path)?.files.write_at(&self.file, self.offset, bytes)?;
@@ -278,7 +306,7 @@ impl NewFile for MemWriter {
 struct OpenFile {
     system: MemFileSystem,
     file: File,
-    /// Size when the file was opened. Files only grow, so the size reveals any change.
+    /// Size when the file was opened. An application's files only grow, so the size reveals any change.
     size: u64,
 }
 

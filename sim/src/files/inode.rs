@@ -9,7 +9,7 @@ use crate::rng::SplitMix;
 /// The unit in which a write is torn, in bytes.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// A handle to a file, which exists for as long as any handle does. Files never shrink.
+/// A handle to a file, which exists for as long as any handle does. Only an edit shrinks a file.
 #[derive(Clone, Debug, Default)]
 pub struct File(Arc<Mutex<Contents>>);
 
@@ -26,6 +26,8 @@ pub(super) struct Contents {
     length_min: usize,
     /// The bytes whose fsync has failed. The kernel then marks their pages clean, so no later fsync makes them durable.
     dropped: Vec<Range<usize>>,
+    /// The offset and the former bytes of each sector that was edited since the last fsync, the oldest first.
+    edited: Vec<(usize, Vec<u8>)>,
     /// Preallocated space, in bytes.
     reserved: usize,
     /// Number of hard links.
@@ -80,15 +82,17 @@ impl File {
 
     /// Whether these bytes would survive a crash.
     pub fn is_durable_at(&self, bytes: &Range<usize>) -> bool {
-        let Contents { durable, synced, dropped, .. } = &*self.lock();
+        let Contents { durable, synced, dropped, edited, .. } = &*self.lock();
         let is_dropped = dropped.iter().any(|dropped| dropped.start < bytes.end && bytes.start < dropped.end);
-        bytes.end <= *durable.max(synced) && !is_dropped
+        let is_edited = edited.iter().any(|(at, former)| *at < bytes.end && bytes.start < at + former.len());
+        bytes.end <= *durable.max(synced) && !is_dropped && !is_edited
     }
 
     /// Makes the bytes durable, except those whose earlier fsync has failed.
     pub fn sync(&self) {
         let mut contents = self.lock();
         contents.synced = contents.bytes.len();
+        contents.edited.clear();
         if contents.dropped.is_empty() {
             contents.durable = contents.bytes.len();
         }
@@ -99,6 +103,7 @@ impl File {
         let mut contents = self.lock();
         let unsynced = contents.durable.max(contents.synced)..contents.bytes.len();
         contents.dropped.push(unsynced);
+        contents.undo_edits(|| true);
     }
 
     /// Empties the page cache, which had the only copy of the bytes whose fsync has failed.
@@ -161,6 +166,29 @@ impl File {
         contents.synced = contents.synced.min(offset);
     }
 
+    /// Overwrites bytes of a durable file. The others stay durable.
+    pub fn edit(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
+        let Contents { bytes: all, edited, .. } = &mut *self.lock();
+        for (at, new) in (offset..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+            let sector = all.get_mut(at..at + new.len()).ok_or(ErrorKind::UnexpectedEof)?;
+            edited.push((at, sector.to_vec()));
+            sector.copy_from_slice(new);
+        }
+        Ok(())
+    }
+
+    /// Durably shortens a durable file, or extends it with zeros.
+    pub(super) fn resize(&self, length: usize) {
+        let mut contents = self.lock();
+        contents.bytes.resize(length, 0);
+        (contents.durable, contents.synced, contents.reserved) = (length, length, 0);
+    }
+
+    /// Returns the number of hard links.
+    pub fn links(&self) -> usize {
+        self.lock().links
+    }
+
     /// Adds a link and returns whether it is the first.
     pub(super) fn named(&self) -> bool {
         let mut contents = self.lock();
@@ -183,6 +211,7 @@ impl File {
     pub(super) fn crash(&self, rng: &SplitMix) -> Fate {
         let mut contents = self.lock();
         contents.reserved = 0;
+        contents.undo_edits(|| rng.below(2) == 0);
         let synced = std::mem::take(&mut contents.synced);
         // Dropped bytes that synced ones follow are a hole. Those at the end are lost like any unsynced bytes.
         for dropped in std::mem::take(&mut contents.dropped).into_iter().filter(|dropped| dropped.end < synced) {
@@ -213,6 +242,15 @@ impl File {
 }
 
 impl Contents {
+    /// Gives each edited sector its former bytes if `is_lost` says so.
+    fn undo_edits(&mut self, is_lost: impl Fn() -> bool) {
+        for (at, former) in std::mem::take(&mut self.edited).into_iter().rev() {
+            if let Some(sector) = self.bytes.get_mut(at..at + former.len()).filter(|_| is_lost()) {
+                sector.copy_from_slice(&former);
+            }
+        }
+    }
+
     /// Truncates the unsynced bytes to a random number of sectors, and zeroes a random subset of those that remain.
     fn tear(&mut self, rng: &SplitMix) -> Fate {
         let (durable, whole) = (self.durable, self.bytes.len());

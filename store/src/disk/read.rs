@@ -81,8 +81,10 @@ impl Disk {
         let lock = self.lock_copy(copy);
         let (info, table) = self.read_stored(copy)?;
         let Some(position) = info.position else {
-            let toc = info.with_table(table.ok_or(ErrorKind::InvalidData)?);
-            return Ok(OpenCopy { toc, content: self.open_plain(copy)?.into(), patched: None });
+            let table = table.ok_or(ErrorKind::InvalidData)?;
+            let content = self.open_plain(copy)?.into();
+            self.registry.add_reader(&info, &content);
+            return Ok(OpenCopy { toc: info.with_table(table), content, patched: None });
         };
         let patched = self.open_patched(&info, position, may_be_cached, lock)?;
         let toc = info.with_table(patched.table().clone());

@@ -10,9 +10,10 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::direct::SequentialFile;
 use super::overwrite::SyncedFile;
-use super::system::{Appender, FileSystem, Names, NewFile};
-use super::{Allocation, Holes, Overwriter, ReadAt, Space, plain};
+use super::system::{Appender, Editor, FileSystem, Names, NewFile};
+use super::{Allocation, Holes, Overwriter, ReadAt, Space, edit, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
+use crate::patch::PAGE_BYTES;
 use crate::proc::descriptor_path;
 
 /// Mode of a copy. Copies are immutable, and an application may get a hard link to one.
@@ -47,7 +48,8 @@ impl FileSystem for RealFileSystem {
     }
 
     fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
+        // An empty buffer would be filled by several tiny reads.
+        let mut bytes = Vec::with_capacity(PAGE_BYTES);
         plain::try_open(path, OFlags::RDONLY)?.take(bytes_max).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
@@ -83,6 +85,10 @@ impl FileSystem for RealFileSystem {
 
     fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>> {
         Ok(Box::new(SyncedFile::new(plain::try_open(path, SyncedFile::FLAGS)?)))
+    }
+
+    fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>> {
+        Ok(Box::new(edit::open(path)?))
     }
 
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {

@@ -1,4 +1,4 @@
-//! Stacks: copies that share one immutable *base* and one append-only file of patches.
+//! Stacks: copies that share one *base* and one append-only file of patches.
 //!
 //! ```text
 //! <stack>.base      the plain bytes of an earlier version
@@ -19,6 +19,7 @@
 //! - `writer`: appends a patch. `registry`: the copies and the writer of each stack. `cache`: its memory.
 //! - `base_units`: spares the writer reading whole blocks.
 //! - `forms`: turns a plain copy into a patched one, and back. `upkeep`: finds and removes stacks.
+//! - `merge`: writes patches into the base, the only change that a base can get. `readers`: the open copies that forbid it.
 //! - `tail`: reads the notes that 0.3.0 wrote in place of a `.toc`. `noted`: converts their copies.
 //! - `usage`: measures the stacks. `scratch`: the buffers that all writers share.
 //! - `extents`: lets another process read a patched copy.
@@ -29,7 +30,9 @@ mod content;
 mod extents;
 mod forms;
 mod layout;
+mod merge;
 mod noted;
+mod readers;
 mod record;
 mod registry;
 mod scratch;

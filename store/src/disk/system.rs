@@ -4,6 +4,7 @@
 //! was not fsynced. Implementations return the system's error unchanged, and `Disk` adds the path.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::path::Path;
 use std::{fmt, io};
 
@@ -47,6 +48,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
 
     /// Opens an existing file, to overwrite its pages.
     fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>>;
+
+    /// Opens an existing read-only file, to change it. Fails with `ResourceBusy` if it has another name.
+    fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>>;
 
     /// Exclusively creates a small file of unknown size, which will be renamed.
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
@@ -111,4 +115,19 @@ pub trait Appender: Send {
 pub trait Overwriter: Send + Sync {
     /// Writes whole pages at a page boundary, and makes them durable.
     fn write_durably(&mut self, pages: &AlignedBuffer, offset: u64) -> io::Result<()>;
+}
+
+/// A file that is changed in place. A crash may keep any part of the changes since the last sync.
+pub trait Editor: Send {
+    /// Shortens the file, or extends it with a hole.
+    fn resize(&mut self, size: u64) -> io::Result<()>;
+
+    /// Writes `bytes` within the file.
+    fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Makes `bytes` read as zeros, and frees their space if possible.
+    fn clear(&mut self, bytes: Range<u64>) -> io::Result<()>;
+
+    /// Makes the changes durable.
+    fn sync(&mut self) -> io::Result<()>;
 }

@@ -166,6 +166,10 @@ impl FileSystem for Damaged {
         self.files.overwrite(self.check(path)?)
     }
 
+    fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>> {
+        self.files.edit(self.check(path)?)
+    }
+
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.files.exists(self.check(path)?)
     }

@@ -41,6 +41,7 @@ impl Disk {
     ) -> io::Result<PatchedCopy> {
         let (base, path) = (self.open_regular(&self.base(position.stack))?, self.patches(position.stack));
         let (base, patches) = (base.into(), Arc::<dyn ReadAt>::from(self.open_regular(&path)?));
+        self.registry.add_reader(info, &base);
         drop(lock);
         let cached = |record| self.registry.layout(Position { record, ..position }).filter(|_| may_be_cached);
         if let Some(layout) = cached(position.record) {

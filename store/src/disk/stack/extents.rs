@@ -1,6 +1,7 @@
 //! The places of a patched copy's bytes, for an application on the same machine that reads them without a copy.
 //!
-//! A base never changes and the file of patches only grows, so the places stay valid while both files are open.
+//! The file of patches only grows, and a node with such applications merges no patches into a base. The places therefore
+//! stay valid while both files are open.
 
 use std::io;
 use std::path::PathBuf;

@@ -9,6 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::Position;
 use super::cache::{Caches, UnitCache};
 use super::layout::Layout;
+use super::readers::{Reader, Readers};
+use crate::digest::Digest;
+use crate::disk::{CopyInfo, ReadAt};
 use crate::id::{CopyId, StackId};
 
 /// Maximum number of plain copies that are remembered as private. The oldest are forgotten first.
@@ -45,6 +48,7 @@ struct Stacks {
     /// The damage that nobody has taken yet. Its copies are listed when it is taken.
     damage: BTreeMap<StackId, Damage>,
     caches: Caches,
+    readers: Readers,
     /// The plain copies whose files no other process can have linked or opened for writing.
     private: BTreeSet<CopyId>,
 }
@@ -258,6 +262,17 @@ impl Registry {
 
     pub(super) fn is_private(&self, copy: CopyId) -> bool {
         self.lock().private.contains(&copy)
+    }
+
+    /// Records that a copy is open for as long as `file` exists. The caller holds the copy's lock.
+    pub(in crate::disk) fn add_reader(&self, info: &CopyInfo, file: &Arc<dyn ReadAt>) {
+        self.lock().readers.add(info, file);
+    }
+
+    /// Returns whether each open copy has this digest, or one of these positions.
+    pub(super) fn is_only_read_as(&self, digest: Digest, positions: &[Position]) -> bool {
+        let is_listed = |reader: &Reader| reader.position.is_some_and(|position| positions.contains(&position));
+        self.lock().readers.open().all(|reader| reader.digest == digest || is_listed(reader))
     }
 
     fn lock(&self) -> MutexGuard<'_, Stacks> {

@@ -1,6 +1,7 @@
 //! Tests of stacks on the real file system.
 
 mod base_units;
+mod merge;
 mod notes;
 
 use std::fs::{self, File, Permissions};
@@ -100,7 +101,26 @@ fn offset() -> impl Strategy<Value = u64> {
 }
 
 /// A new size or none, and the boundaries of edits with their kinds.
-fn step() -> impl Strategy<Value = (Option<u64>, Vec<(u64, bool)>)> {
+type Step = (Option<u64>, Vec<(u64, bool)>);
+
+/// Stores `first` bytes as copy 0, and a further copy for each step. Returns the bytes of all.
+fn derive_all(disk: &Disk, first: u64, steps: Vec<Step>) -> Vec<Vec<u8>> {
+    let mut versions = vec![noise(0, first)];
+    put(disk, copy(0), &versions[0]);
+    for (parent, (size, mut bounds)) in (0..).zip(steps) {
+        let mut bytes = versions.last().unwrap().clone();
+        let mut patch = PatchBuilder::new(size.unwrap_or(bytes.len() as u64), 100);
+        bounds.sort_unstable();
+        for [(start, is_hole), (end, _)] in bounds.as_chunks::<2>().0 {
+            patch.push(Edit { bytes: *start..*end, is_hole: *is_hole });
+        }
+        derive(disk, (parent, parent + 1), &mut bytes, &patch.finish()).unwrap();
+        versions.push(bytes);
+    }
+    versions
+}
+
+fn step() -> impl Strategy<Value = Step> {
     (prop::option::of(offset()), prop::collection::vec((offset(), prop::bool::weighted(0.3)), 0..7))
 }
 
@@ -110,17 +130,7 @@ proptest! {
     #[test]
     fn every_version_has_its_bytes_and_its_changes(first in offset(), steps in prop::collection::vec(step(), 1..5)) {
         let (_dir, disk) = disk();
-        let mut versions = vec![noise(0, first)];
-        put(&disk, copy(0), &versions[0]);
-        for (parent, (size, mut bounds)) in (0..).zip(steps) {
-            let mut bytes = versions.last().unwrap().clone();
-            let mut patch = PatchBuilder::new(size.unwrap_or(bytes.len() as u64), 100);
-            bounds.sort_unstable();
-            bounds.as_chunks::<2>().0.iter().for_each(|pair| patch.push(Edit { bytes: pair[0].0..pair[1].0, is_hole: pair[0].1 }));
-            let patch = patch.finish();
-            derive(&disk, (parent, parent + 1), &mut bytes, &patch).unwrap();
-            versions.push(bytes);
-        }
+        let versions = derive_all(&disk, first, steps);
 
         let (disk, newest) = (restart(&disk), versions.last().unwrap());
         let (_, patched) = disk.open_copy(copy(versions.len() as u128 - 1)).unwrap().patched.unwrap();
