@@ -56,6 +56,7 @@ mod surplus;
 mod synced;
 mod thirty_nodes;
 mod tier;
+mod tight_disk;
 mod upgrade;
 mod zone;
 
@@ -111,6 +112,7 @@ pub static ALL: &[Play] = &[
     play!(long_uploads, slow_uploads()),
     play!(histories, histories::spec()),
     play!(rivals, Spec { rivals: 2, ..histories::spec() }),
+    play!(tight_disk, tight_disk::spec()),
     play!(operator, Spec { executors: 1, rivals: 2, ..histories::spec() }),
     play!(many_objects, Spec { executors: 1, ..Spec::default() }.with_tier(Tiered::Everybody)),
     play!(reply_shares, Spec { executors: 1, ..Spec::default() }),

@@ -58,6 +58,11 @@ fn only_changed_pages_travel_and_stacks_survive_power_cuts_and_damage() {
 }
 
 #[test]
+fn patches_are_merged_into_their_base_on_a_tight_disk_despite_power_cuts() {
+    play("tight_disk");
+}
+
+#[test]
 fn rapid_patches_pass_a_silent_holder_and_survive_power_cuts() {
     play("series");
 }

@@ -5,6 +5,8 @@
 //!
 //! One pinned version would keep the whole old stack. If the older versions differ little from the newest, the oldest of
 //! them therefore becomes the base, and all are *carried* to the new stack.
+//!
+//! A *merge* needs no room for a second base, because it turns the old one into the new one. It must carry all versions.
 
 use std::io::{self, ErrorKind};
 
@@ -12,7 +14,7 @@ use cairn_store::crash_point;
 use cairn_store::disk::{CopyInfo, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{EDITS_MAX, PatchBuilder};
-use cairn_store::plan::room::carried_bytes_max;
+use cairn_store::plan::room::carried_by_compaction;
 
 use super::Storage;
 use super::in_use::Hold;
@@ -29,7 +31,7 @@ const CARRIED_MAX: usize = 16;
 
 /// The copies of one segment in a stack. The collector leaves them alone until this is dropped.
 struct Members {
-    /// The copies of earlier versions that are still kept, the oldest first. Empty if they are too many to carry.
+    /// The copies of earlier versions that are still kept, the oldest first.
     older: Vec<CopyInfo>,
     /// The copy of the highest committed version.
     committed: CopyInfo,
@@ -38,15 +40,46 @@ struct Members {
     _holds: Vec<Hold>,
 }
 
+impl Members {
+    fn oldest(&self) -> &CopyInfo {
+        self.older.first().unwrap_or(&self.committed)
+    }
+}
+
 impl Storage {
     /// Gives the newest committed copy of a stack a new base. Fails like [`Storage::hand_out`].
     pub async fn compact(&self, stack: StackId) -> io::Result<()> {
         let members = self.members_of(stack, None).await?;
-        let carries = self.can_carry(&members).await;
-        let first = members.older.first().filter(|_| carries).unwrap_or(&members.committed);
+        let limit = carried_by_compaction(members.committed.size, self.room().await);
+        let carries = self.can_carry(&members, limit).await;
+        let first = if carries { members.oldest() } else { &members.committed };
         let (written, base) = self.write_out(first.copy, &Meter::default()).await?;
+        self.finish_compaction(written, base, stack, carries).await
+    }
+
+    /// Returns whether a merge of this stack would carry at most `limit` bytes.
+    pub async fn can_merge(&self, stack: StackId, limit: u64) -> io::Result<bool> {
+        Ok(self.can_carry(&self.members_of(stack, None).await?, limit).await)
+    }
+
+    /// Merges the patches of a stack's oldest version into its base. Fails like [`Disk::merge_patches`].
+    pub async fn merge(&self, stack: StackId) -> io::Result<()> {
+        let members = self.members_of(stack, None).await?;
+        let oldest = members.oldest().copy;
+        let written = self.env.copy_id();
+        let spare = self.space.reserve();
+        match self.env.on_disk(move |disk| disk.merge_patches(oldest, written, spare)).await {
+            Ok(base) => self.finish_compaction(written, base, stack, true).await,
+            Err(error) => {
+                self.discard(written).await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn finish_compaction(&self, written: CopyId, base: Toc, old: StackId, carries: bool) -> io::Result<()> {
         crash_point!("compact.written");
-        let moved = self.move_onto(written, base, stack, carries).await;
+        let moved = self.move_onto(written, base, old, carries).await;
         crash_point!("compact.moved");
         self.discard(written).await;
         moved?;
@@ -54,8 +87,11 @@ impl Storage {
         Ok(())
     }
 
-    /// Returns whether each copy descends from the one before it, and the patches between them are small enough.
-    async fn can_carry(&self, members: &Members) -> bool {
+    /// Returns whether each copy descends from the one before it, and the patches between them fit into `limit` bytes.
+    async fn can_carry(&self, members: &Members, limit: u64) -> bool {
+        if members.older.len() > CARRIED_MAX {
+            return false;
+        }
         let chain: Vec<_> = members.older.iter().chain([&members.committed]).map(|it| (it.copy, it.digest)).collect();
         let measure = move |disk: &Disk| {
             let step = |[(_, parent), (copy, _)]: &[_; 2]| {
@@ -65,9 +101,8 @@ impl Storage {
             Ok(chain.array_windows().map(step).sum::<Option<u64>>())
         };
         let Ok(Some(patches)) = self.env.on_disk(measure).await else { return false };
-        let size = members.committed.size;
-        let larger_base = members.older.first().map_or(0, |first| first.size.saturating_sub(size));
-        patches + larger_base <= carried_bytes_max(size, self.room().await)
+        let larger_base = members.oldest().size.saturating_sub(members.committed.size);
+        patches + larger_base <= limit
     }
 
     /// Starts a stack on the copy `written`, and moves to it those copies of `old` that the next save may patch. With
@@ -133,9 +168,8 @@ impl Storage {
             let committed = copies.iter().rfind(|info| is_committed(info)).ok_or(ErrorKind::NotFound)?.clone();
             let newer = copies.last().filter(|newest| newest.version > committed.version).map(|info| info.copy);
             copies.retain(|info| info.version < committed.version && record(info).is_some() && is_committed(info));
-            let older = if copies.len() <= CARRIED_MAX { copies } else { Vec::new() };
-            let holds = older.iter().chain([&committed]).map(|info| kept.hold(info.segment, info.version));
-            Ok(Members { _holds: holds.collect(), older, committed, newer })
+            let holds = copies.iter().chain([&committed]).map(|info| kept.hold(info.segment, info.version));
+            Ok(Members { _holds: holds.collect(), older: copies, committed, newer })
         };
         self.env.on_disk(find).await
     }

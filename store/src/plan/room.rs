@@ -8,10 +8,11 @@ const RESERVE_DIVISOR: u64 = 16;
 const MARGIN_DIVISOR: u64 = 8;
 /// The smallest margin, in bytes. A patch takes its size three times: in the agent, in the spool and in the stack.
 const MARGIN_BYTES_MIN: u64 = 16 << 20;
-/// An early compaction must free this fraction of the state, which bounds the bytes that it writes for each changed one.
-const WASTE_DIVISOR: u64 = 32;
-/// It must also free more than the records of a new stack take, in bytes.
-const WASTE_BYTES_MIN: u64 = 1 << 20;
+/// A stack on a tight disk is merged once its excess reaches this fraction of the room. The next patch takes at most
+/// another third, so the rest suffices for all pages by which the base grows.
+const EXCESS_DIVISOR: u64 = 3;
+/// The excess must also be more than the records of a new stack take, in bytes.
+const EXCESS_BYTES_MIN: u64 = 256 << 10;
 /// The older versions that move to a new stack take at most this fraction of the newest.
 const CARRIED_DIVISOR: u64 = 8;
 
@@ -20,22 +21,24 @@ pub fn program_reserve(total: u64) -> u64 {
     RESERVE_BYTES_MAX.min(total / RESERVE_DIVISOR)
 }
 
-/// Returns whether the next patches may take the `room` that a second base of `size` bytes needs.
+/// Returns whether a second base of `size` bytes would leave too little of the `room` for the saves meanwhile.
 pub fn is_tight(room: u64, size: u64) -> bool {
     room < size.saturating_add(MARGIN_BYTES_MIN.max(size / MARGIN_DIVISOR))
 }
 
-/// Returns whether a stack gets its new base now, because there will soon be no room for it. That frees `waste` bytes.
-pub fn compacts_early(room: u64, size: u64, waste: u64) -> bool {
-    is_tight(room, size) && room >= size && waste > WASTE_BYTES_MIN.max(size / WASTE_DIVISOR)
+/// Returns whether a stack on a tight disk merges its patches into its base now. `is_due` is true if any disk would compact it.
+pub fn merges(room: u64, excess: u64, is_due: bool) -> bool {
+    excess > EXCESS_BYTES_MIN && (is_due || excess >= room / EXCESS_DIVISOR)
 }
 
-/// Returns the largest waste with which a new stack may begin, so that it takes the older versions along. On a tight disk,
-/// it must not be due again at once.
-pub fn carried_bytes_max(size: u64, room: u64) -> u64 {
-    let limit =
-        if is_tight(room, size + size / CARRIED_DIVISOR) { size / WASTE_DIVISOR / 2 } else { size / CARRIED_DIVISOR };
-    limit.min(room.saturating_sub(size) / 2)
+/// Returns the largest size of the patches that carry older versions onto a second base.
+pub fn carried_by_compaction(size: u64, room: u64) -> u64 {
+    (size / CARRIED_DIVISOR).min(room.saturating_sub(size) / 2)
+}
+
+/// Returns the same for a merge, which must at least halve the excess.
+pub fn carried_by_merge(excess: u64, room: u64) -> u64 {
+    excess.min(room) / 2
 }
 
 #[cfg(test)]
@@ -43,20 +46,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn early_compaction_needs_a_tight_disk_on_which_it_fits_and_pays() {
-        let cases =
-            [((360, 100), false), ((359, 100), true), ((320, 11), true), ((319, 100), false), ((320, 10), false)];
-        for ((room, waste), expected) in cases {
-            assert_eq!(compacts_early(room << 20, 320 << 20, waste << 20), expected, "{room} {waste}");
+    fn stack_is_merged_while_its_base_can_still_grow() {
+        let cases = [((90, 29, false), false), ((90, 30, false), true), ((90, 1, true), true), ((0, 1, false), true)];
+        for ((room, excess, is_due), expected) in cases {
+            assert_eq!(merges(room << 20, excess << 20, is_due), expected, "{room} {excess}");
         }
-    }
-
-    #[test]
-    fn carried_versions_never_make_the_new_stack_due() {
-        let size = 320 << 20;
-        for room in (320..500).map(|mib| mib << 20) {
-            let carried = carried_bytes_max(size, room);
-            assert!(!compacts_early(room - carried, size, carried), "{room}");
-        }
+        assert!(!merges(0, 64 << 10, true), "a new stack would be merged again and again");
     }
 }

@@ -1,17 +1,17 @@
 //! Keeps the saves of `--to` going on a tight disk.
 //!
-//! A stack that has outgrown the room for a second base can only grow until the disk is full. It is therefore compacted
-//! while that base still fits. The bucket has the history, so older local versions are given up if they need files of
-//! their own.
+//! A stack without the room for a second base could only grow until the disk is full, so its patches are merged into its
+//! base. The bucket has the history, so older local versions are given up if they need too much space of their own.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use cairn_store::access::Who;
+use cairn_store::application::Report;
 use cairn_store::disk::CopyUsage;
 use cairn_store::id::{RequestId, SegmentId, StackId};
 use cairn_store::meta::{Command, Request, Scope};
-use cairn_store::plan::room::{compacts_early, is_tight};
+use cairn_store::plan::room::{carried_by_merge, is_tight, merges};
 use cairn_store::segment::{Segment, Version};
 
 use super::collect::delete_due;
@@ -25,7 +25,7 @@ pub(super) type Examined = Option<(u64, u64)>;
 
 /// Frees space for each name whose next base may soon not fit.
 pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Result<()> {
-    // The heads of a mirrored node list its versions, so the bucket would give them up too.
+    // The heads of a mirrored node list its versions, so the bucket would give them up too. Its jobs also read its files.
     if !core.histories.as_ref().is_some_and(|it| matches!(it.setup.role, HistoryRole::Embedded { .. })) {
         return Ok(());
     }
@@ -38,9 +38,13 @@ pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Re
     }
     for segment in state.segments.values() {
         if state.head_of(segment.id).is_some_and(|head| is_tight(room / 2, head.size)) {
-            // A patch must not take the room that the compaction counts on.
+            // A patch must not take the room that the merge counts on.
             let _turn = core.requests.names.wait(&segment.name).await;
-            relieve_segment(core, segment.id).await?;
+            match relieve_segment(core, segment.id).await {
+                // An upload or a scrub is still reading an older version.
+                Err(error) if error.kind() == ErrorKind::ResourceBusy => *examined = None,
+                relieved => relieved.inspect_err(|_| *examined = None)?,
+            }
         }
     }
     Ok(())
@@ -49,24 +53,27 @@ pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Re
 async fn relieve_segment(core: &Arc<Core>, id: SegmentId) -> io::Result<()> {
     let state = core.now().state;
     let Some(segment) = state.segments.get(&id) else { return Ok(()) };
-    let Some(CopyUsage { bytes, stack, waste }) = usage_of(core, segment, segment.head).await else { return Ok(()) };
+    let Some(CopyUsage { bytes, stack, excess, is_due }) = usage_of(core, segment, segment.head).await else {
+        return Ok(());
+    };
     if !is_tight(core.storage.room().await, bytes) {
         return Ok(());
     }
-    give_up_outside(core, id, stack).await?;
-    release_files(core, id).await?;
-    let Some(stack) = stack else { return Ok(()) };
-    if !compacts_early(core.storage.room().await, bytes, waste) {
-        return Ok(());
+    delete_removed(core, segment).await?;
+    if is_tight(core.storage.room().await, bytes) {
+        give_up_outside(core, id, stack).await?;
     }
-    for version in state.demanded_versions(segment).into_iter().filter(|version| *version != segment.head) {
-        // The old stack would stay beside the new one. Any other version leaves it with the next upload, or gives way.
-        if stack_of(core, segment, version).await == Some(stack) {
+    let room = core.storage.room().await;
+    let Some(stack) = stack.filter(|_| is_tight(room, bytes) && merges(room, excess, is_due)) else { return Ok(()) };
+    let carried_max = carried_by_merge(excess, room);
+    if !core.storage.can_merge(stack, carried_max).await? {
+        give_up_outside(core, id, None).await?;
+        // A version that must stay may differ too much.
+        if !core.storage.can_merge(stack, carried_max).await? {
             return Ok(());
         }
     }
-    core.storage.compact(stack).await?;
-    give_up_outside(core, id, stack_of(core, segment, segment.head).await).await?;
+    core.storage.merge(stack).await?;
     release_files(core, id).await
 }
 
@@ -74,31 +81,41 @@ async fn relieve_segment(core: &Arc<Core>, id: SegmentId) -> io::Result<()> {
 async fn give_up_outside(core: &Arc<Core>, id: SegmentId, stack: Option<StackId>) -> io::Result<()> {
     let state = core.now().state;
     let Some(segment) = state.segments.get(&id) else { return Ok(()) };
-    let mut copies = Vec::new();
     for version in state.expendable_versions(segment) {
         if stack.is_none() || stack_of(core, segment, version).await != stack {
-            copies.extend(core.storage.copies_before(id, version.next()).await);
-            give_up(core, segment, version).await;
+            give_up(core, segment, version).await?;
+            delete_due(core, &core.storage.copies_before(id, version.next()).await).await?;
         }
     }
-    if copies.is_empty() {
-        return Ok(());
-    }
-    // The next save must find the room.
-    let _ = core.cluster.read(core.env.clock.now() + core.limits.idle).await;
-    delete_due(core, &copies).await.map(drop)
+    release_files(core, id).await
 }
 
-/// Removes a version and the agent's pin on it. The next pass repeats a step that has failed.
-async fn give_up(core: &Core, Segment { id: segment, name, .. }: &Segment, version: Version) {
+/// Deletes the copies of removed versions that the collector has not reached yet.
+async fn delete_removed(core: &Arc<Core>, segment: &Segment) -> io::Result<()> {
+    let mut copies = core.storage.copies_before(segment.id, segment.head).await;
+    while let Some(version) = copies.first().map(|copy| copy.version) {
+        delete_due(core, &copies).await?;
+        copies = core.storage.copies_before(segment.id, version).await;
+    }
+    release_files(core, segment.id).await
+}
+
+/// Removes a version and an agent's pin on it. The state machine keeps a version that a person has pinned meanwhile.
+async fn give_up(core: &Core, Segment { id: segment, name, .. }: &Segment, version: Version) -> io::Result<()> {
     tracing::warn!(%name, %version, "giving up a local version to make room");
-    let segment = *segment;
-    let unpin = |request| Command::Unpin { request, segment, version: Some(version) };
+    let (segment, node) = (*segment, core.me());
+    let unpin = |request| Command::Report { request, segment, node, report: Report::Unpin(version) };
     let remove = |request| Command::Unregister { request, segment, scope: Scope::Version(version) };
     let deadline = core.env.clock.now() + core.limits.idle;
     for command in [&unpin as &(dyn Fn(Request) -> Command + Sync), &remove] {
         let step = RequestId(core.env.uuid());
-        let _ = propose_step(core, Who::Operator(core.me()), name, step, deadline, command).await;
+        // Retention may remove the version first, so only the state shows the outcome.
+        let _ = propose_step(core, Who::Operator(node), name, step, deadline, command).await;
+    }
+    let _ = core.cluster.read(deadline).await;
+    match core.now().state.version(segment, version) {
+        Some(_) => Err(io::Error::new(ErrorKind::ResourceBusy, format!("version {version} is still kept"))),
+        None => Ok(()),
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::io;
 
+use super::PatchedCopy;
 use crate::disk::layout::Disk;
 use crate::disk::{Allocation, ReadAt};
 use crate::id::{CopyId, StackId};
+use crate::plan::patch::needs_compaction;
 
 /// The space of one stack.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +24,10 @@ pub struct CopyUsage {
     pub bytes: u64,
     /// Its stack. `None` if it is plain.
     pub stack: Option<StackId>,
-    /// The bytes of that stack that it does not use.
-    pub waste: u64,
+    /// The size of that stack's patches, and of the data by which its base exceeds the copy.
+    pub excess: u64,
+    /// Whether that stack is due for compaction on any disk.
+    pub is_due: bool,
 }
 
 impl Disk {
@@ -32,9 +36,12 @@ impl Disk {
         let data = |file: &dyn ReadAt| Allocation::Known(file.holes()).bytes(file.size());
         let opened = self.open_copy(copy)?;
         let bytes = data(opened.content.as_ref());
-        let stored = opened.patched.as_ref().map_or(0, |(_, it)| data(it.base.as_ref()) + it.patches.size());
-        let stack = opened.patched.map(|(position, _)| position.stack);
-        Ok(CopyUsage { bytes, stack, waste: stored.saturating_sub(bytes) })
+        let Some((position, PatchedCopy { base, patches, layout })) = opened.patched else {
+            return Ok(CopyUsage { bytes, stack: None, excess: 0, is_due: false });
+        };
+        let excess = patches.size() + data(base.as_ref()).saturating_sub(bytes);
+        let is_due = needs_compaction(patches.size(), layout.depth, base.size(), layout.table.size());
+        Ok(CopyUsage { bytes, stack: Some(position.stack), excess, is_due })
     }
 
     /// Returns whether any copy is patched. This call does not block.

@@ -156,21 +156,16 @@ impl State {
         segment.versions.retain(|version, _| kept.contains(version));
     }
 
-    /// Returns the versions that a person relies on: through a pin, a rule or an order, or to undo an edit.
-    pub fn demanded_versions(&self, segment: &Segment) -> BTreeSet<Version> {
+    /// Returns the versions that a node with little room may give up, because their history has a later one. A person's
+    /// pin, a safety pin, a rule or an order keeps a version.
+    pub fn expendable_versions(&self, segment: &Segment) -> BTreeSet<Version> {
         let is_agent_pin = |version: &Version| {
             self.applications.get(&segment.id).is_some_and(|it| it.pins.contains(version) && it.may_unpin(*version))
         };
         let pinned = segment.versions.iter().filter(|(version, record)| record.pinned && !is_agent_pin(version));
-        let held = self.safety_pins_of(segment).filter(|(_, pin)| pin.held_for.is_some());
-        let steered = self.steered_versions(segment);
-        pinned.map(|(version, _)| *version).chain(held.map(|(version, _)| version)).chain(steered).collect()
-    }
-
-    /// Returns the versions that a node with little room may give up, because their history has a later one.
-    pub fn expendable_versions(&self, segment: &Segment) -> BTreeSet<Version> {
-        let mut needed = self.demanded_versions(segment);
+        let mut needed: BTreeSet<Version> = pinned.map(|(version, _)| *version).collect();
         needed.extend(self.safety_pins_of(segment).map(|(version, _)| version));
+        needed.extend(self.steered_versions(segment));
         let uploaded = self.newest_in_history(segment.id).min(segment.head);
         segment.versions.range(..uploaded).map(|(version, _)| *version).filter(|it| !needed.contains(it)).collect()
     }

@@ -119,21 +119,36 @@ fn nearly_full_disk_takes_the_last_save_and_the_next_start() {
 }
 
 #[test]
-fn state_of_a_quarter_of_the_disk_stays_saved_while_it_is_overwritten() {
+fn state_without_room_for_a_second_base_stays_saved_while_it_is_overwritten() {
+    const FILES: u64 = 45;
     let bucket = Bucket::in_directory();
     let Some(_disk) = Mount::small(&bucket.folder("disk"), 128 * MIB) else { return };
     let state = bucket.folder("disk/app");
-    let write = |round: u64| files::random(&state, &(round % 32).to_string(), MIB, round);
-    (0..32).for_each(|round| drop(write(round)));
+    let write = |round: u64| files::random(&state, &(round % FILES).to_string(), MIB, round);
+    (0..FILES).for_each(|round| drop(write(round)));
     let mut agent = serve(&bucket, "");
     agent.until("started");
-    for round in 32..96 {
+    for round in FILES..3 * FILES {
         write(round);
         agent.until("saved");
     }
     stop(agent).expect(0);
     bucket.cairn("load app --from URL --out loaded").expect(0);
-    files::same(&state.join("31"), &bucket.dir().join("loaded/31"));
+    for name in files::names(&state) {
+        files::same(&state.join(&name), &bucket.dir().join("loaded").join(name));
+    }
+}
+
+#[test]
+fn excluded_log_of_a_saved_database_is_reported() {
+    let bucket = Bucket::in_directory();
+    let state = bucket.folder("disk/app");
+    fs::write(state.join("db"), b"SQLite format 3\0").unwrap();
+    fs::write(state.join("db-wal"), b"frames").unwrap();
+    let agent = serve(&bucket, "--exclude *-wal --capture pause");
+    fs::write(state.join("new"), b"change").unwrap();
+    until_says(&agent, "--exclude leaves out the log of a database");
+    stop(agent).expect(0);
 }
 
 #[test]

@@ -118,6 +118,10 @@ impl Printer {
             }
             "safety" => super::application::show_safety(state),
             "applications" => super::application::show(state),
+            "expendable" => {
+                let expendable = state.segments.values().flat_map(|segment| state.expendable_versions(segment));
+                expendable.map(|version| format!("v{version}")).collect()
+            }
             "uploads" => {
                 let line = |(id, upload): (&crate::id::SegmentId, &Upload)| match *upload {
                     Upload::Running { version, since, .. } => {
