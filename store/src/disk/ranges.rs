@@ -3,7 +3,7 @@
 //! The first read of a block records the checksums of its units. The next version inherits those, and hashes only its changed
 //! units. Checksums are used only if they add up to the block's entry in the version's own table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ use crate::patch::Patch;
 
 /// Maximum number of blocks whose checksums are kept, at 2 KiB each.
 const BLOCKS_MAX: usize = 2048;
+/// Maximum number of changed units whose bytes are kept.
+const CHANGED_UNITS_MAX: usize = 64;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 const UNIT: u64 = UNIT_BYTES as u64;
 
@@ -25,6 +27,10 @@ pub struct RangeReader {
     table: BlockTable,
     /// The checksums of units, by block. They may be those of an earlier version.
     units: OrdMap<u64, Arc<Units>>,
+    /// The blocks whose `units` are known to be those of this version.
+    current: BTreeSet<u64>,
+    /// The bytes from which [`RangeReader::inherit`] has computed checksums, by offset. A patch needs just those units.
+    changed: BTreeMap<u64, Vec<u8>>,
     /// The offset of `verified`.
     start: u64,
     /// The bytes that were read last, which are at most one block.
@@ -34,12 +40,22 @@ pub struct RangeReader {
 impl RangeReader {
     /// Wraps the content that has this table.
     pub fn new(content: Arc<dyn ReadAt>, table: BlockTable) -> Self {
-        Self { content, table, units: OrdMap::new(), start: 0, verified: Vec::new() }
+        Self {
+            content,
+            table,
+            units: OrdMap::new(),
+            current: BTreeSet::new(),
+            changed: BTreeMap::new(),
+            start: 0,
+            verified: Vec::new(),
+        }
     }
 
     /// Takes over the checksums of an earlier version. A wrong patch costs only time.
     pub fn inherit(&mut self, earlier: &Self, changed: &Patch) -> io::Result<()> {
         self.units = earlier.units.clone();
+        self.current.clear();
+        self.changed.clear();
         for (&index, known) in &earlier.units {
             let block = self.bytes_of(index);
             let units_of = |bytes: Range<u64>| (bytes.start - bytes.start % UNIT..bytes.end).step_by(UNIT_BYTES);
@@ -49,8 +65,15 @@ impl RangeReader {
             }
             let mut units = Units::clone(known);
             units.resize(block_len(self.table.size(), index));
+            let mut read = Vec::new();
             for start in starts {
-                units.update(unit_at(start), &self.read_unverified(start..block.end.min(start + UNIT))?);
+                let bytes = self.read_unverified(start..block.end.min(start + UNIT))?;
+                units.update(unit_at(start), &bytes);
+                read.push((start, bytes));
+            }
+            if self.is_current(index, &units) {
+                self.current.insert(index);
+                self.changed.extend(read.into_iter().take(CHANGED_UNITS_MAX - self.changed.len()));
             }
             self.units.insert(index, units.into());
         }
@@ -71,13 +94,18 @@ impl RangeReader {
         Ok(())
     }
 
-    /// Returns verified bytes with their offset. They cover the part of `wanted` in its first block.
+    /// Returns verified bytes with their offset. They cover the start of `wanted`.
     fn read_around(&mut self, wanted: Range<u64>) -> io::Result<(u64, Vec<u8>)> {
         let index = wanted.start / BLOCK;
         let block = self.bytes_of(index);
         let damaged = || io::Error::new(ErrorKind::InvalidData, Mismatch::Block(index));
-        if let Some(units) = self.units.get(&index).filter(|units| self.is_current(index, units)) {
-            let start = wanted.start - wanted.start % UNIT;
+        let start = wanted.start - wanted.start % UNIT;
+        if let Some(bytes) = self.changed.get(&start) {
+            return Ok((start, bytes.clone()));
+        }
+        let is_current = |units: &&Arc<Units>| self.current.contains(&index) || self.is_current(index, units);
+        if let Some(units) = self.units.get(&index).filter(is_current) {
+            self.current.insert(index);
             let bytes = self.read_unverified(start..wanted.end.next_multiple_of(UNIT).min(block.end))?;
             let is_intact =
                 (unit_at(start)..).zip(bytes.chunks(UNIT_BYTES)).all(|(unit, it)| units.matches(unit, it));
@@ -98,6 +126,7 @@ impl RangeReader {
         let neighbour = self.units.get_next(&index).or_else(|| self.units.get_prev(&index)).map(|(index, _)| *index);
         if let Some(neighbour) = neighbour.filter(|_| self.units.len() >= BLOCKS_MAX) {
             self.units.remove(&neighbour);
+            self.current.remove(&neighbour);
         }
         self.units.insert(index, units.into());
     }
