@@ -8,9 +8,10 @@
 mod mounts;
 mod process;
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 pub use mounts::{MOUNT_TABLE, Mount, mounts};
 pub use process::{Process, SharedMap, Stat};
@@ -19,6 +20,8 @@ pub use process::{Process, SharedMap, Stat};
 pub const OWN_PROGRAM: &str = "/proc/self/exe";
 
 const ROOT: &str = "/proc";
+/// Size of the first read of a file, in bytes. The kernel returns at most a page at a time.
+const FIRST_READ_BYTES: usize = 4096;
 
 /// Returns a path that leads to exactly this inode, even if it is deleted, covered by a mount, or a symbolic link.
 pub fn descriptor_path(file: &impl AsFd) -> PathBuf {
@@ -46,8 +49,14 @@ pub fn bytes_field(text: &str, key: &str) -> Option<u64> {
     field(text, key)?.strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
+/// Reads a file. These files state no size, so [`std::fs::read`] would begin with a few bytes at a time.
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(FIRST_READ_BYTES);
+    File::open(path)?.take(u64::MAX).read_to_end(&mut bytes).map(|_| bytes)
+}
+
 fn read_text(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs::read(path)?).trim_end_matches('\n').to_owned())
+    Ok(String::from_utf8_lossy(&read_bytes(path)?).trim_end_matches('\n').to_owned())
 }
 
 #[cfg(test)]

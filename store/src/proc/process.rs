@@ -10,7 +10,7 @@ use std::{fmt, fs, io};
 
 use rustix::fs::OFlags;
 
-use super::{ROOT, field, read_text};
+use super::{ROOT, field, read_bytes, read_text};
 
 /// Unit of the times in `stat` (`USER_HZ`), which is the same on all supported platforms.
 const TICK_MILLIS: u64 = 10;
@@ -120,7 +120,7 @@ impl Process {
 
     /// Returns its shared maps.
     pub fn shared_maps(&self) -> io::Result<BTreeSet<SharedMap>> {
-        Ok(fs::read(self.path("maps"))?.split(|byte| *byte == b'\n').filter_map(SharedMap::parse).collect())
+        Ok(read_bytes(&self.path("maps"))?.split(|byte| *byte == b'\n').filter_map(SharedMap::parse).collect())
     }
 }
 
