@@ -327,16 +327,28 @@ fn map_file(mirror: &Mirror, commits: &mut Commits) -> io::Result<(u64, Origins)
 
 /// Returns the bytes that may differ between two versions.
 fn compare(old: &Origins, new: &Origins, changes: &SourceChanges) -> RangeSet<u64> {
-    let mut changed: RangeSet<u64> = old.iter().flat_map(|(bytes, _)| new.gaps(bytes)).collect();
-    for (bytes, origin) in new.iter() {
+    let mut changed: RangeSet<u64> = only_in(old, new).flat_map(|(bytes, _)| new.gaps(bytes)).collect();
+    for (bytes, origin) in only_in(new, old) {
         let moved = old.overlapping(bytes).filter(|(_, before)| *before != origin);
         changed.extend(moved.map(|(before, _)| common(before, bytes)).chain(old.gaps(bytes)));
+    }
+    for (bytes, origin) in new.iter() {
         let in_source = shifted(bytes, origin.shift);
-        for change in changes.get(&origin.file).iter().flat_map(|changes| changes.overlapping(&in_source)) {
+        let of_source = changes.get(&origin.file).filter(|changes| !changes.is_empty());
+        for change in of_source.iter().flat_map(|changes| changes.overlapping(&in_source)) {
             changed.insert(shifted(&common(change, &in_source), origin.shift.wrapping_neg()));
         }
     }
     changed
+}
+
+/// Returns the entries of `one` that `other` lacks. It needs no search, and most entries of two versions are the same.
+fn only_in<'a>(one: &'a Origins, other: &'a Origins) -> impl Iterator<Item = (&'a Range<u64>, &'a Origin)> {
+    let mut others = other.iter().peekable();
+    one.iter().filter(move |entry @ (bytes, _)| {
+        while others.next_if(|(earlier, _)| earlier.start < bytes.start).is_some() {}
+        others.peek() != Some(entry)
+    })
 }
 
 /// Returns the pages of `new` that differ from those of `old`.
