@@ -1,11 +1,7 @@
 //! Writes the marks of a running agent.
 //!
-//! Each save raises the counter at the start of the mark. That change is written in place, which costs one sync instead
-//! of two. It is within one sector, so a power cut leaves the old or the new mark.
+//! Each save raises the counter at the start of the mark, which is [written in place](crate::state::rewrite).
 
-use std::fs::OpenOptions;
-use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -14,6 +10,7 @@ use cairn_client_files::synced::MARK_SUFFIX;
 use cairn_client_protocol::fault::FileFault;
 
 use super::state::StatePath;
+use super::state::rewrite::rewrite;
 
 /// Length of the start of a mark that ends with its counter, in bytes.
 const COUNTER_END: usize = r#"{"ancestry":{"counter":"00000000000000000000"#.len();
@@ -55,43 +52,15 @@ impl LastWrite {
         }
         self.number = number;
         let before = self.text.take();
-        let mut text = serde_json::to_vec(mark).map_err(|error| FileFault::other(error.to_string()))?;
-        text.push(b'\n');
-        state.check_folder()?;
-        if !before.is_some_and(|before| overwrite_counter(state, &before, &text).unwrap_or(false)) {
-            state.write_mark(mark)?;
-        }
-        self.text = Some(text);
+        self.text = Some(rewrite(state, MARK_SUFFIX, before.as_deref(), mark, COUNTER_END)?);
         Ok(())
     }
-}
-
-/// Returns false unless the file has the text `before`, and `text` differs from that only in its counter.
-fn overwrite_counter(state: &StatePath, before: &[u8], text: &[u8]) -> io::Result<bool> {
-    let Some((counter, _)) =
-        text.split_at_checked(COUNTER_END).filter(|(_, rest)| before.get(COUNTER_END..) == Some(*rest))
-    else {
-        return Ok(false);
-    };
-    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(state.hidden(MARK_SUFFIX))?;
-    let about = file.metadata()?;
-    // A backup by hard links must keep its own counter.
-    if !about.is_file() || about.nlink() != 1 || about.len() != before.len() as u64 {
-        return Ok(false);
-    }
-    let mut found = Vec::with_capacity(before.len());
-    (&file).take(about.len()).read_to_end(&mut found)?;
-    if found != before {
-        return Ok(false);
-    }
-    file.write_all_at(counter, 0)?;
-    file.sync_data().map(|()| true)
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::MetadataExt;
 
     use cairn_client_agent::machine::{Ancestry, Held, KnownCluster};
     use cairn_store::branch::BranchId;

@@ -2,6 +2,7 @@
 
 mod fingerprint;
 mod place;
+pub(crate) mod rewrite;
 mod selected;
 
 use std::fs::{self, Metadata, OpenOptions};
