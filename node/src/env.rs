@@ -306,3 +306,18 @@ pub fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::OutOfMemory)
         || no_descriptor.contains(&error.raw_os_error())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rests_end_at_shared_moments_and_last_about_their_span() {
+        let millis = Duration::from_millis;
+        for (now, span, end) in
+            [(100, 1000, 1000), (400, 1000, 1000), (600, 1000, 2000), (700, 5000, 6000), (260, 500, 1000)]
+        {
+            assert_eq!(millis(now) + aligned(millis(now), millis(span)), millis(end), "{span} ms from {now}");
+        }
+    }
+}

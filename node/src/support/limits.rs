@@ -46,6 +46,8 @@ pub struct Limits {
     pub reserve: u64,
     /// Whether this is the node of one command. It shares the disk with a program, whose reserve stays free too.
     pub is_embedded: bool,
+    /// Shortest interval of the periodic tasks that only tidy up or measure. Each also has an interval of its own.
+    pub upkeep: Duration,
     /// Growth of the metadata from which only local keys can register names, in bytes.
     pub metadata: u64,
     /// Time without a heartbeat reply after which the leader marks a node down.
@@ -121,6 +123,7 @@ impl Default for Limits {
             uses_patches: true,
             reserve: 64 << 20,
             is_embedded: false,
+            upkeep: Duration::ZERO,
             metadata: 1 << 30,
             down_after: Duration::from_secs(3),
             repair_after: Duration::from_secs(600),

@@ -32,6 +32,9 @@ const URL_FILE: &str = "url";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time without an entry in the log. The renewals of a default lease come earlier, and spare an idle disk these writes.
 const TICK: Duration = Duration::from_secs(30);
+/// Intervals of the periodic tasks. No other member waits for them.
+const WORK_INTERVAL: Duration = Duration::from_secs(1);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
 /// The reserve is only that of its log, because the node also leaves the program's.
 const SETTINGS: &str = r#"
@@ -70,6 +73,8 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     let mut config = Config::parse(SETTINGS, &dir.join("cairnd.toml"), &flags, [])?;
     config.limits.is_embedded = true;
     config.limits.tick = TICK;
+    config.limits.work = WORK_INTERVAL;
+    config.limits.upkeep = UPKEEP_INTERVAL;
     // No other member can lag behind, and each start reads the whole log.
     config.raft.log_kept = 0;
     let embedded = |lease| match Duration::from_millis(lease) {

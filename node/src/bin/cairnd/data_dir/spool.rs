@@ -25,7 +25,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
             let begun = Instant::now();
             (tidy(&disk), status_file::read_all(&disk.spool()), begun.elapsed())
         };
-        let mut rest = SCAN_INTERVAL;
+        let mut rest = SCAN_INTERVAL.max(core.limits.upkeep);
         if let Ok((tidied, statuses, took)) = core.env.blocking(scan).await {
             let mut failed = tidied.err();
             match statuses {
