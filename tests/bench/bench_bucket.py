@@ -61,7 +61,7 @@ def sqlite(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     database.STOP_FILE.touch()
     for tool in tools:
         tool.process.wait_until(Path(f"{tool.path}.done").exists)
-    time.sleep(scale.bucket_warmup_seconds)
+    time.sleep(scale.bucket_warmup_seconds / 2)
     avoid_compaction(scale.bucket_seconds)
     yield compare("CPU time with an idle program", "s/min", cpu_per_minute(tools, scale.bucket_seconds))
     for tool in tools:

@@ -19,7 +19,8 @@ class Scale:
     pgbench_seconds: int = 8
     sqlite_mib: int = 64
     # Litestream uploads its first whole copy again within 30 s.
-    bucket_warmup_seconds: int = 40
+    # The weekly scrub begins a minute after the start.
+    bucket_warmup_seconds: int = 70
     # At most 240, because Litestream deletes single versions after five minutes.
     bucket_seconds: int = 60
     # Uploads of each tool from which the lag is computed. Each takes two restores.
@@ -38,7 +39,7 @@ class Scale:
     large_seconds: int = 600
     footprint_disk_mib: int = 5120
     share_disk_mib: int = 1100
-    shares_percent: tuple[int, ...] = (20, 28, 35, 45)
+    shares_percent: tuple[int, ...] = (28, 35, 40, 45)
     checkpoint_mib: int = 512
     # A checkpoint follows about every 11 s.
     checkpoint_seconds: int = 45
