@@ -23,6 +23,7 @@ use crate::compat::data_dir::LEFT_OUT;
 test_each_release!(
     of_0_4_0 = V0_4_0: every_version_loads,
     agents_of_both_releases_continue_the_history,
+    older_release_loads_an_object_of_several_frames,
     new_machine_gets_the_pins_and_no_removed_name,
     cluster_adopts_the_history
 );
@@ -145,6 +146,14 @@ fn agents_of_both_releases_continue_the_history(release: Release) {
     assert_eq!(old.append("other", "four"), "one\ntwo\nthree\nfour\n");
     assert_eq!(new.append("machine", "five"), "one\ntwo\nthree\nfour\nfive\n");
     old.run("global verify ./store");
+}
+
+fn older_release_loads_an_object_of_several_frames(release: Release) {
+    let (dir, Some(cairn)) = (histories(release), release.program("cairn")) else { return };
+    let large = files::random(dir.path(), "large", 3 << 20, 4);
+    Program::of_this_build(&dir).run("save large large --to ./store");
+    Program { cairn, dir: dir.path() }.run("load large --from ./store --out loaded");
+    files::same(&large, &dir.path().join("loaded"));
 }
 
 fn new_machine_gets_the_pins_and_no_removed_name(release: Release) {
