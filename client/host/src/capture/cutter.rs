@@ -215,7 +215,11 @@ impl CutRequest<'_> {
         last: Option<Fingerprint>,
         paused: &mut Duration,
     ) -> Result<(), CutFailure> {
-        mirror.check_room(self.inspected).map_err(|error| CutFailure::Scan(Dropped::Store(error)))?;
+        let check_room = |mirror: &Mirror| mirror.check_room(self.inspected).map_err(Dropped::Store);
+        if last.is_none() && !mirror.is_refilled() && check_room(mirror).is_err() {
+            self.hash_ahead(mirror).map_err(CutFailure::Scan)?;
+        }
+        check_room(mirror).map_err(CutFailure::Scan)?;
         let needs_no_scan = self.pause
             && self.pauser.is_some()
             && last.is_some()
@@ -230,6 +234,14 @@ impl CutRequest<'_> {
         }
         // If the state still equals the last cut, that cut is current.
         if needs_no_scan || last != Some(mirror.fingerprint()) { self.cut(mirror, paused) } else { Ok(()) }
+    }
+
+    /// Reads the state without copying it. After a crash, the node has most pages, and a copy of all may never fit.
+    fn hash_ahead(&self, mirror: &mut Mirror) -> Result<(), Dropped> {
+        mirror.set_running(false);
+        let read = mirror.read_ahead(&self.handles(), self.is_cancelled);
+        mirror.set_running(self.setup.may_be_running(self.pauser));
+        read.map(drop)
     }
 
     fn read_ahead(&self, mirror: &mut Mirror) -> Result<(), Dropped> {

@@ -129,6 +129,11 @@ fn state_without_room_for_a_second_base_stays_saved_while_it_is_overwritten() {
     let mut agent = serve(&bucket, "");
     agent.until("started");
     for round in FILES..3 * FILES {
+        if round == 2 * FILES {
+            // After a crash, the agent has no hashes, and no room for a copy of the state.
+            agent.kill();
+            agent = serve(&bucket, "");
+        }
         write(round);
         agent.until("saved");
     }
