@@ -14,19 +14,18 @@ const IDLE_REST: Duration = Duration::from_secs(4);
 /// The rests of one task.
 pub struct Pace {
     env: Env,
-    shortest: Duration,
     view: watch::Receiver<View>,
 }
 
 impl Pace {
     /// Begins at the current state.
     pub fn new(core: &Core) -> Self {
-        Self { env: core.env.clone(), shortest: core.limits.upkeep, view: core.cluster.view.clone() }
+        Self { env: core.env.clone(), view: core.cluster.view.clone() }
     }
 
     /// Rests for about `span`, and for longer if the state has not changed since the last rest.
     pub async fn rest(&mut self, span: Duration) {
-        self.env.rest(span.max(self.shortest)).await;
+        self.env.rest(span).await;
         self.env.rest_unless(IDLE_REST, self.view.changed()).await;
     }
 }

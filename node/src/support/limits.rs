@@ -46,7 +46,7 @@ pub struct Limits {
     pub reserve: u64,
     /// Whether this is the node of one command. It shares the disk with a program, whose reserve stays free too.
     pub is_embedded: bool,
-    /// Shortest interval of the periodic tasks that only tidy up or measure. Each also has an interval of its own.
+    /// Shortest interval of the periodic tasks that only check or measure. Each also has an interval of its own.
     pub upkeep: Duration,
     /// Growth of the metadata from which only local keys can register names, in bytes.
     pub metadata: u64,

@@ -25,10 +25,11 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn reach(core: Arc<Core>) {
     // Without global storage there is nothing to check, but an earlier report may have to be withdrawn.
     let Some(objects) = core.global.objects() else { return report_until_done(&core, None).await };
+    let mut view = core.cluster.view.clone();
     while !core.stop.is_set() {
         let state = core.now().state;
         if state.cluster.is_none() {
-            core.env.clock.sleep(core.limits.work).await;
+            core.env.timeout(core.limits.work, view.changed()).await;
             continue;
         }
         let before = state.tiers.get(&core.me()).and_then(|reach| reach.known());

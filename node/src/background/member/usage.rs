@@ -33,6 +33,6 @@ pub async fn report_usage(core: Arc<Core>) {
             let _ = core.cluster.propose_and_see(Command::Measured { node, bytes }, now + core.limits.idle).await;
         }
         let delay = now.saturating_sub(begun) * MEASURE_DELAY_FACTOR;
-        pace.rest(delay.clamp(MEASURE_DELAY_MIN, MEASURE_DELAY_MAX)).await;
+        pace.rest(delay.clamp(MEASURE_DELAY_MIN, MEASURE_DELAY_MAX).max(core.limits.upkeep)).await;
     }
 }

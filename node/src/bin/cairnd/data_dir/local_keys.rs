@@ -181,7 +181,7 @@ impl Publisher {
             }
             logged = failed;
             tokio::select! {
-                () = pace.rest(CHECK_INTERVAL) => {}
+                () = pace.rest(CHECK_INTERVAL.max(core.limits.upkeep)) => {}
                 _ = keys.changed() => {}
             }
         }
