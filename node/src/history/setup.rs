@@ -76,9 +76,11 @@ impl HistorySetup {
         match self.role {
             HistoryRole::Member => "free some space on that node, or send the request to another one",
             HistoryRole::Reader => "free some space, or choose another disk with --out, or for a pipe with TMPDIR",
-            HistoryRole::Embedded { .. } | HistoryRole::Mirrored { .. } => {
-                "free some space, or choose another disk with --node-dir, or for a rollback with TMPDIR"
+            HistoryRole::Embedded { .. } => {
+                "free some space, delete the node's directory, or choose another disk with --node-dir, or for a \
+                 rollback with TMPDIR"
             }
+            HistoryRole::Mirrored { .. } => "free some space, or choose another disk with --node-dir",
         }
     }
 

@@ -8,6 +8,7 @@
 //!
 //! A *merge* needs no room for a second base, because it turns the old one into the new one. It must carry all versions.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use cairn_store::crash_point;
@@ -15,6 +16,7 @@ use cairn_store::disk::{CopyInfo, Toc, Unpublished};
 use cairn_store::id::{CopyId, SegmentId, StackId};
 use cairn_store::patch::{EDITS_MAX, PatchBuilder};
 use cairn_store::plan::room::carried_by_compaction;
+use cairn_store::segment::Version;
 
 use super::Storage;
 use super::in_use::Hold;
@@ -57,9 +59,25 @@ impl Storage {
         self.finish_compaction(written, base, stack, carries).await
     }
 
-    /// Returns whether a merge of this stack would carry at most `limit` bytes.
-    pub async fn can_merge(&self, stack: StackId, limit: u64) -> io::Result<bool> {
-        Ok(self.can_carry(&self.members_of(stack, None).await?, limit).await)
+    /// Returns whether a merge of this stack would carry at most `limit` bytes, if the `spared` versions were removed.
+    pub async fn can_merge(&self, stack: StackId, limit: u64, spared: &BTreeSet<Version>) -> io::Result<bool> {
+        let mut members = self.members_of(stack, None).await?;
+        members.older.retain(|info| !spared.contains(&info.version));
+        Ok(self.can_carry(&members, limit).await)
+    }
+
+    /// Continues a merge that was interrupted after it had moved the copy `moved` out of the stack `old`.
+    pub async fn resume_merge(&self, moved: CopyId, old: StackId) -> io::Result<()> {
+        let unused = StackId(self.env.uuid());
+        let spare = self.space.reserve();
+        let reopen = move |disk: &Disk| {
+            let info = disk.read_info(moved)?;
+            let unchanged = PatchBuilder::new(info.size, 1).finish();
+            let writer = disk.patch(moved, unchanged, unused, spare)?.ok_or(ErrorKind::ResourceBusy)?;
+            Ok((writer.finish()?, info))
+        };
+        let (version, info) = self.env.on_disk(reopen).await?;
+        self.move_members(version, (info.segment, info.version), old, true).await
     }
 
     /// Merges the patches of a stack's oldest version into its base. Fails like [`Disk::merge_patches`].
@@ -108,11 +126,21 @@ impl Storage {
     /// Starts a stack on the copy `written`, and moves to it those copies of `old` that the next save may patch. With
     /// `carries`, also moves the older ones.
     async fn move_onto(&self, written: CopyId, base: Toc, old: StackId, carries: bool) -> io::Result<()> {
-        let Toc { segment, table, version: mut reached, .. } = base;
+        let Toc { segment, table, version: reached, .. } = base;
         let new = StackId(self.env.uuid());
         let unchanged = PatchBuilder::new(table.size(), 1).finish();
         let begin = move |disk: &Disk| disk.patch_written(written, table, unchanged, new)?.finish();
-        let mut version = self.env.on_disk(begin).await?;
+        self.move_members(self.env.on_disk(begin).await?, (segment, reached), old, carries).await
+    }
+
+    /// Moves the copies of `old` to the stack of `version`, which has the content of the version `reached`.
+    async fn move_members(
+        &self,
+        mut version: Unpublished,
+        (segment, mut reached): (SegmentId, Version),
+        old: StackId,
+        carries: bool,
+    ) -> io::Result<()> {
         let carried = |members: &Members, reached| {
             Vec::from_iter(members.older.iter().filter(|it| carries && it.version >= reached).map(|it| it.copy))
         };

@@ -33,6 +33,8 @@ pub struct Space {
     promised: AtomicU64,
     /// The number of permits to use the program's reserve.
     permits: AtomicU64,
+    /// The bytes that stay free for the next merge of a stack. A permit covers them too.
+    merge_reserve: AtomicU64,
 }
 
 /// The right of all writes to use the program's reserve, because no program runs. It ends when dropped.
@@ -66,6 +68,7 @@ impl Space {
             asked: Notify::new(),
             promised: AtomicU64::new(0),
             permits: AtomicU64::new(0),
+            merge_reserve: AtomicU64::new(0),
         }
     }
 
@@ -78,8 +81,14 @@ impl Space {
     pub fn reserve(&self) -> u64 {
         let Measurement { reserve, program_reserve, .. } = self.seen();
         let is_permitted = self.permits.load(Ordering::Relaxed) > 0;
-        let kept = if is_permitted { reserve } else { reserve.max(program_reserve) };
+        let for_merge = self.merge_reserve.load(Ordering::Relaxed);
+        let kept = if is_permitted { reserve } else { reserve.max(program_reserve).saturating_add(for_merge) };
         kept.saturating_add(self.promised.load(Ordering::Relaxed))
+    }
+
+    /// Makes saves leave this many bytes for the next merge, without which the disk would stay full.
+    pub fn reserve_for_merge(&self, bytes: u64) {
+        self.merge_reserve.store(bytes, Ordering::Relaxed);
     }
 
     /// Lets writes use the program's reserve.

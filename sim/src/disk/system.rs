@@ -128,6 +128,10 @@ impl FileSystem for MemFileSystem {
         Ok(self.for_read()?.files.open(self.inside(path)?)?.len())
     }
 
+    fn links(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.for_read()?.files.open(self.inside(path)?)?.links() as u64)
+    }
+
     fn list(&self, folder: &Path) -> io::Result<Names> {
         let names = self.for_read()?.files.list(self.inside(folder)?);
         Ok(Box::new(names.into_iter().map(|name| Ok(name.into()))))
@@ -177,9 +181,6 @@ impl FileSystem for MemFileSystem {
     fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>> {
         let path = self.inside(path)?;
         let file = self.for_read()?.files.open(path)?;
-        if file.links() > 1 {
-            return Err(ErrorKind::ResourceBusy.into());
-        }
         Ok(Box::new(MemWriter { system: self.clone(), path: path.to_owned(), offset: 0, file }))
     }
 

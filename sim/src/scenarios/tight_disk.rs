@@ -53,13 +53,12 @@ pub(super) async fn play(world: Cluster) -> anyhow::Result<()> {
     writer.save(None, &writer.bytes).await?;
     let used = machine.disk.with_files(|files| files.capacity() - files.free());
     machine.disk.set_capacity(used + spec().limits.reserve + SIZE as u64 * 7 / 8);
+    // The restarted node no longer knows who has held its plain copy.
+    writer.lose_power().await?;
     for _ in 0..ROUNDS {
         writer.write_little().await?;
         writer.write_much().await?;
-        if cluster.rng.below(3) == 0 {
-            writer.lose_power().await?;
-        }
-        sleep(PASS_MAX).await;
+        writer.rest().await?;
     }
     ensure!(machine.disk.compacted() > 0, "no stack was merged");
     writer.pinned_version_stays().await
@@ -86,11 +85,14 @@ impl Writer<'_> {
     }
 
     async fn write_much(&mut self) -> anyhow::Result<Version> {
+        self.overwrite(self.cluster.rng.index(self.bytes.len() - PATCH_BYTES), PATCH_BYTES).await
+    }
+
+    async fn overwrite(&mut self, start: usize, length: usize) -> anyhow::Result<Version> {
         let parent = Digest::of(&self.bytes);
-        let start = self.cluster.rng.index(self.bytes.len() - PATCH_BYTES);
-        self.bytes.splice(start..start + PATCH_BYTES, self.cluster.rng.bytes(PATCH_BYTES));
+        self.bytes.splice(start..start + length, self.cluster.rng.bytes(length));
         let mut patch = PatchBuilder::new(self.bytes.len() as u64, 1);
-        patch.push(Edit::data(start as u64..(start + PATCH_BYTES) as u64));
+        patch.push(Edit::data(start as u64..(start + length) as u64));
         self.save(Some(parent), &file_of(&patch.finish(), &self.bytes)?).await
     }
 
@@ -101,6 +103,15 @@ impl Writer<'_> {
         let saved = self.cluster.send_save(&self.machine.name, &save, file, &self.bytes).await?;
         self.machine.disk.remove_spool(&save.save.file);
         Ok(saved?.version)
+    }
+
+    /// Gives the node time for a merge, and sometimes interrupts that.
+    async fn rest(&self) -> anyhow::Result<()> {
+        if self.cluster.rng.below(3) == 0 {
+            self.lose_power().await?;
+        }
+        sleep(PASS_MAX).await;
+        Ok(())
     }
 
     async fn lose_power(&self) -> anyhow::Result<()> {
@@ -116,11 +127,17 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Pins a version, and saves until the disk is full.
+    /// Pins a version, and saves a few pages again and again. Then changes all pages until the disk is full.
     async fn pinned_version_stays(&mut self) -> anyhow::Result<()> {
         let pinned = self.write_little().await?;
         let digest = Digest::of(&self.bytes);
         self.cluster.client(&self.machine.name)?.pin(self.cluster.new_request(), &NAME.parse()?, pinned).await?;
+        for _ in 0..ROUNDS {
+            for _ in 0..4 {
+                self.overwrite(0, PATCH_BYTES / 4).await?;
+            }
+            self.rest().await?;
+        }
         for _ in 0..ROUNDS {
             if self.write_much().await.is_err() {
                 break;

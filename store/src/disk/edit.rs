@@ -1,9 +1,9 @@
 //! Changes a read-only file in place.
 
 use std::fs::{File, Permissions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
@@ -15,16 +15,13 @@ use crate::patch::PAGE_BYTES;
 /// The bit of a mode that lets the owner write.
 const OWNER_WRITE: u32 = 0o200;
 
-/// Opens a file that has no other name for writing, and leaves its mode as it is.
+/// Opens a file for writing, and leaves its mode as it is.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let read_only = plain::try_open(path, OFlags::RDONLY)?;
-    let about = read_only.metadata()?;
-    if about.nlink() > 1 {
-        return Err(io::Error::new(ErrorKind::ResourceBusy, "the file has another name"));
-    }
-    read_only.set_permissions(Permissions::from_mode(about.mode() | OWNER_WRITE))?;
+    let before = read_only.metadata()?.permissions();
+    read_only.set_permissions(Permissions::from_mode(before.mode() | OWNER_WRITE))?;
     let writable = plain::try_open(path, OFlags::WRONLY);
-    read_only.set_permissions(about.permissions())?;
+    read_only.set_permissions(before)?;
     writable
 }
 

@@ -16,7 +16,7 @@ use crate::digest::{BLOCK_BYTES, block_count, block_len};
 use crate::patch::PAGE_BYTES;
 use crate::proc::descriptor_path;
 
-/// Mode of a copy. Copies are immutable, and an application may get a hard link to one.
+/// Mode of a copy, to which an application may get a hard link.
 const READ_ONLY: u32 = 0o444;
 /// Mode of a copy while it is being created.
 const WRITABLE: u32 = 0o600;
@@ -35,6 +35,10 @@ impl FileSystem for RealFileSystem {
 
     fn size(&self, path: &Path) -> io::Result<u64> {
         Ok(fs::symlink_metadata(path)?.len())
+    }
+
+    fn links(&self, path: &Path) -> io::Result<u64> {
+        Ok(fs::symlink_metadata(path)?.nlink())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Names> {

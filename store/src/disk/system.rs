@@ -21,6 +21,9 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     /// Returns a file's size in bytes without opening it. Fails with `NotFound` if it does not exist.
     fn size(&self, path: &Path) -> io::Result<u64>;
 
+    /// Returns the number of a file's names.
+    fn links(&self, path: &Path) -> io::Result<u64>;
+
     /// Lists a directory.
     fn list(&self, folder: &Path) -> io::Result<Names>;
 
@@ -49,7 +52,7 @@ pub trait FileSystem: fmt::Debug + Send + Sync {
     /// Opens an existing file, to overwrite its pages.
     fn overwrite(&self, path: &Path) -> io::Result<Box<dyn Overwriter>>;
 
-    /// Opens an existing read-only file, to change it. Fails with `ResourceBusy` if it has another name.
+    /// Opens an existing read-only file, to change it.
     fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>>;
 
     /// Exclusively creates a small file of unknown size, which will be renamed.

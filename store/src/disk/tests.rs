@@ -178,6 +178,10 @@ impl FileSystem for Damaged {
         self.files.size(self.check(path)?)
     }
 
+    fn links(&self, path: &Path) -> io::Result<u64> {
+        self.files.links(self.check(path)?)
+    }
+
     fn list(&self, folder: &Path) -> io::Result<Names> {
         self.files.list(folder)
     }

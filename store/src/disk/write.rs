@@ -77,6 +77,15 @@ impl Disk {
         self.registry.set_private(copy, true);
     }
 
+    /// Works like [`Disk::set_private`] if a plain copy's file has no other name. The caller knows that no application
+    /// has it open.
+    pub fn reclaim(&self, copy: CopyId) {
+        let _lock = self.lock_copy(copy);
+        if self.files.links(&self.seg(copy)).is_ok_and(|links| links == 1) {
+            self.set_private(copy);
+        }
+    }
+
     /// Opens a copy whose file is about to get another name, and therefore must not become a base.
     fn open_to_share(&self, copy: CopyId) -> io::Result<Arc<dyn ReadAt>> {
         self.registry.set_private(copy, false);

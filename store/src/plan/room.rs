@@ -8,8 +8,7 @@ const RESERVE_DIVISOR: u64 = 16;
 const MARGIN_DIVISOR: u64 = 8;
 /// The smallest margin, in bytes. A patch takes its size three times: in the agent, in the spool and in the stack.
 const MARGIN_BYTES_MIN: u64 = 16 << 20;
-/// A stack on a tight disk is merged once its excess reaches this fraction of the room. The next patch takes at most
-/// another third, so the rest suffices for all pages by which the base grows.
+/// A stack on a tight disk is merged once its excess reaches this fraction of the room, which leaves the rest for saves.
 const EXCESS_DIVISOR: u64 = 3;
 /// The excess must also be more than the records of a new stack take, in bytes.
 const EXCESS_BYTES_MIN: u64 = 256 << 10;
@@ -36,7 +35,7 @@ pub fn carried_by_compaction(size: u64, room: u64) -> u64 {
     (size / CARRIED_DIVISOR).min(room.saturating_sub(size) / 2)
 }
 
-/// Returns the same for a merge, which must at least halve the excess.
+/// Returns the largest size of the patches that a merge carries. It must at least halve the excess.
 pub fn carried_by_merge(excess: u64, room: u64) -> u64 {
     excess.min(room) / 2
 }

@@ -3,13 +3,14 @@
 //! A stack without the room for a second base could only grow until the disk is full, so its patches are merged into its
 //! base. The bucket has the history, so older local versions are given up if they need too much space of their own.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use cairn_store::access::Who;
 use cairn_store::application::Report;
 use cairn_store::disk::CopyUsage;
-use cairn_store::id::{RequestId, SegmentId, StackId};
+use cairn_store::id::{CopyId, RequestId, SegmentId, StackId};
 use cairn_store::meta::{Command, Request, Scope};
 use cairn_store::plan::room::{carried_by_merge, is_tight, merges};
 use cairn_store::segment::{Segment, Version};
@@ -17,7 +18,6 @@ use cairn_store::segment::{Segment, Version};
 use super::collect::delete_due;
 use crate::core::Core;
 use crate::env::Disk;
-use crate::history::HistoryRole;
 use crate::service::step::propose_step;
 
 /// The revision of the state and the room in MiB. Nothing can be freed until one of them changes.
@@ -26,7 +26,7 @@ pub(super) type Examined = Option<(u64, u64)>;
 /// Frees space for each name whose next base may soon not fit.
 pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Result<()> {
     // The heads of a mirrored node list its versions, so the bucket would give them up too. Its jobs also read its files.
-    if !core.histories.as_ref().is_some_and(|it| matches!(it.setup.role, HistoryRole::Embedded { .. })) {
+    if !core.serves_one_agent() {
         return Ok(());
     }
     let state = core.now().state;
@@ -40,11 +40,17 @@ pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Re
         if state.head_of(segment.id).is_some_and(|head| is_tight(room / 2, head.size)) {
             // A patch must not take the room that the merge counts on.
             let _turn = core.requests.names.wait(&segment.name).await;
-            match relieve_segment(core, segment.id).await {
+            core.storage.space.reserve_for_merge(0);
+            let relieved = relieve_segment(core, segment.id).await;
+            let usage = usage_of_head(core, segment.id).await;
+            core.storage.space.reserve_for_merge(usage.map_or(0, |usage| usage.growth));
+            match relieved {
                 // An upload or a scrub is still reading an older version.
                 Err(error) if error.kind() == ErrorKind::ResourceBusy => *examined = None,
                 relieved => relieved.inspect_err(|_| *examined = None)?,
             }
+        } else {
+            core.storage.space.reserve_for_merge(0);
         }
     }
     Ok(())
@@ -52,29 +58,56 @@ pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Re
 
 async fn relieve_segment(core: &Arc<Core>, id: SegmentId) -> io::Result<()> {
     let state = core.now().state;
-    let Some(segment) = state.segments.get(&id) else { return Ok(()) };
-    let Some(CopyUsage { bytes, stack, excess, is_due }) = usage_of(core, segment, segment.head).await else {
+    let (Some(segment), Some(usage)) = (state.segments.get(&id), usage_of_head(core, id).await) else {
         return Ok(());
     };
-    if !is_tight(core.storage.room().await, bytes) {
+    let has_room = async || !is_tight(core.storage.room().await, usage.bytes);
+    if has_room().await {
         return Ok(());
     }
     delete_removed(core, segment).await?;
-    if is_tight(core.storage.room().await, bytes) {
-        give_up_outside(core, id, stack).await?;
+    if !has_room().await {
+        give_up_outside(core, id, usage.stack).await?;
     }
+    let Some(stack) = usage.stack else { return Ok(()) };
+    if let Some(moved) = moved_out_of(core, id, stack).await? {
+        core.storage.resume_merge(moved, stack).await?;
+    } else if !has_room().await {
+        merge_if_due(core, segment, stack, usage).await?;
+    }
+    release_files(core, id).await
+}
+
+async fn merge_if_due(core: &Arc<Core>, segment: &Segment, stack: StackId, usage: CopyUsage) -> io::Result<()> {
     let room = core.storage.room().await;
-    let Some(stack) = stack.filter(|_| is_tight(room, bytes) && merges(room, excess, is_due)) else { return Ok(()) };
-    let carried_max = carried_by_merge(excess, room);
-    if !core.storage.can_merge(stack, carried_max).await? {
-        give_up_outside(core, id, None).await?;
-        // A version that must stay may differ too much.
-        if !core.storage.can_merge(stack, carried_max).await? {
+    if !merges(room, usage.excess, usage.is_due) {
+        return Ok(());
+    }
+    let carried_max = carried_by_merge(usage.excess, room);
+    if !core.storage.can_merge(stack, carried_max, &BTreeSet::new()).await? {
+        let expendable = core.now().state.expendable_versions(segment);
+        if !core.storage.can_merge(stack, carried_max, &expendable).await? {
+            // A version that must stay differs too much.
             return Ok(());
         }
+        give_up_outside(core, segment.id, None).await?;
     }
-    core.storage.merge(stack).await?;
-    release_files(core, id).await
+    core.storage.merge(stack).await
+}
+
+/// Returns the newest copy that an interrupted merge has moved out of `stack`.
+async fn moved_out_of(core: &Core, id: SegmentId, stack: StackId) -> io::Result<Option<CopyId>> {
+    let state = core.now().state;
+    let is_shared = core.env.on_disk(move |disk| disk.shares_base(stack)).await?;
+    let Some(segment) = state.segments.get(&id).filter(|_| is_shared) else { return Ok(None) };
+    for version in segment.versions.keys().rev().copied() {
+        if let Some(other) = stack_of(core, segment, version).await.filter(|other| *other != stack)
+            && core.env.on_disk(move |disk| disk.shares_base(other)).await?
+        {
+            return Ok(own_copy(core, segment, version));
+        }
+    }
+    Ok(None)
 }
 
 /// Gives up the expendable versions that are not in `stack`.
@@ -127,12 +160,18 @@ async fn release_files(core: &Core, id: SegmentId) -> io::Result<()> {
     core.env.on_disk(Disk::sweep_stacks).await
 }
 
-async fn usage_of(core: &Core, segment: &Segment, version: Version) -> Option<CopyUsage> {
-    let copy = segment.versions.get(&version)?.durable().find(|copy| copy.node == core.me())?.id;
+async fn usage_of_head(core: &Core, id: SegmentId) -> Option<CopyUsage> {
+    let state = core.now().state;
+    let segment = state.segments.get(&id)?;
+    let copy = own_copy(core, segment, segment.head)?;
     core.env.on_disk(move |disk| disk.copy_usage(copy)).await.ok()
 }
 
 async fn stack_of(core: &Core, segment: &Segment, version: Version) -> Option<StackId> {
-    let copy = segment.versions.get(&version)?.durable().find(|copy| copy.node == core.me())?.id;
+    let copy = own_copy(core, segment, version)?;
     Some(core.env.on_disk(move |disk| disk.read_info(copy)).await.ok()?.position?.stack)
+}
+
+fn own_copy(core: &Core, segment: &Segment, version: Version) -> Option<CopyId> {
+    Some(segment.versions.get(&version)?.durable().find(|copy| copy.node == core.me())?.id)
 }

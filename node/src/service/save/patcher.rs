@@ -44,6 +44,11 @@ impl Patcher<'_> {
     ) -> io::Result<(CopyId, Patched)> {
         let Self { core, meter } = *self;
         let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(segment.id)).await;
+        if core.serves_one_agent() {
+            // After a start, only a second base could otherwise take the patch.
+            let disk = core.env.disk.clone();
+            core.env.blocking(move || disk.reclaim(parent)).await?;
+        }
         let (mut patching, steps) = (core.storage.force_patch(turn, parent, patch, meter).await?, meter.clone());
         let apply = move || {
             let mut buffer = Vec::new();

@@ -26,6 +26,8 @@ pub struct CopyUsage {
     pub stack: Option<StackId>,
     /// The size of that stack's patches, and of the data by which its base exceeds the copy.
     pub excess: u64,
+    /// The bytes by which a merge would enlarge that base.
+    pub growth: u64,
     /// Whether that stack is due for compaction on any disk.
     pub is_due: bool,
 }
@@ -36,12 +38,13 @@ impl Disk {
         let data = |file: &dyn ReadAt| Allocation::Known(file.holes()).bytes(file.size());
         let opened = self.open_copy(copy)?;
         let bytes = data(opened.content.as_ref());
-        let Some((position, PatchedCopy { base, patches, layout })) = opened.patched else {
-            return Ok(CopyUsage { bytes, stack: None, excess: 0, is_due: false });
+        let Some((position, content)) = opened.patched else {
+            return Ok(CopyUsage { bytes, stack: None, excess: 0, growth: 0, is_due: false });
         };
+        let PatchedCopy { base, patches, layout } = &content;
         let excess = patches.size() + data(base.as_ref()).saturating_sub(bytes);
         let is_due = needs_compaction(patches.size(), layout.depth, base.size(), layout.table.size());
-        Ok(CopyUsage { bytes, stack: Some(position.stack), excess, is_due })
+        Ok(CopyUsage { bytes, stack: Some(position.stack), excess, growth: content.growth(), is_due })
     }
 
     /// Returns whether any copy is patched. This call does not block.
