@@ -1,5 +1,7 @@
 //! A database in WAL mode is read only where its log has pages.
 
+use std::time::Instant;
+
 use rusqlite::Connection;
 
 use super::*;
@@ -38,10 +40,18 @@ fn is_mirrored(world: &World) -> bool {
     })
 }
 
-/// Returns whether the last cut has read the whole database.
-fn has_read_whole(world: &World) -> bool {
-    let (_, content) = world.mirror.files()[0].unwrap();
-    content.read_whole_at == content.read_at
+/// Returns the time at which the whole database was last read.
+fn read_whole_at(world: &World) -> Instant {
+    world.mirror.files()[0].unwrap().1.read_whole_at
+}
+
+/// Takes a cut that must be right, and returns whether it has read the whole database.
+#[track_caller]
+fn cut_reads_whole(world: &mut World) -> bool {
+    let before = read_whole_at(world);
+    world.cut().unwrap();
+    assert!(is_mirrored(world));
+    read_whole_at(world) != before
 }
 
 /// Returns a mirrored database whose rounds all have `frames` transactions, and fill the log's file.
@@ -126,8 +136,7 @@ fn round_that_fills_the_log_is_followed() {
     let (mut world, live) = database_with_equal_rounds(30);
     for first in (5..200).step_by(7) {
         change_rows(&live, first..first + 7);
-        world.cut().unwrap();
-        assert!(is_mirrored(&world) && !has_read_whole(&world), "after row {first}");
+        assert!(!cut_reads_whole(&mut world), "after row {first}");
     }
 }
 
@@ -136,17 +145,16 @@ fn round_that_is_cut_off_after_a_commit_is_not_followed() {
     let (mut world, live) = database_with_equal_rounds(30);
     live.execute_batch(&format!("pragma journal_size_limit = {}", 32 + 20 * 4120)).unwrap();
     change_rows(&live, 5..32);
-    world.cut().unwrap();
-    assert!(is_mirrored(&world) && has_read_whole(&world));
+    assert!(cut_reads_whole(&mut world));
 }
 
 #[test]
 fn lost_position_is_regained_before_the_pause() {
     let (mut world, live) = database_with_equal_rounds(30);
     change_rows(&live, 5..100);
+    let before = read_whole_at(&world);
     world.mirror.read_ahead(&Handles::of(&[getpid()]), NEVER).unwrap();
-    assert!(has_read_whole(&world));
+    assert_ne!(read_whole_at(&world), before);
     change_rows(&live, 100..101);
-    world.cut().unwrap();
-    assert!(is_mirrored(&world) && !has_read_whole(&world));
+    assert!(!cut_reads_whole(&mut world));
 }
