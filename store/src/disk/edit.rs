@@ -1,29 +1,15 @@
-//! Changes a read-only file in place.
+//! Changes a real file in place.
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::FileExt;
 
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::{Editor, plain};
+use super::Editor;
 use crate::patch::PAGE_BYTES;
-
-/// The bit of a mode that lets the owner write.
-const OWNER_WRITE: u32 = 0o200;
-
-/// Opens a file for writing, and leaves its mode as it is.
-pub(super) fn open(path: &Path) -> io::Result<File> {
-    let read_only = plain::try_open(path, OFlags::RDONLY)?;
-    let before = read_only.metadata()?.permissions();
-    read_only.set_permissions(Permissions::from_mode(before.mode() | OWNER_WRITE))?;
-    let writable = plain::try_open(path, OFlags::WRONLY);
-    read_only.set_permissions(before)?;
-    writable
-}
 
 impl Editor for File {
     fn resize(&mut self, size: u64) -> io::Result<()> {

@@ -11,7 +11,7 @@ use rustix::io::{Errno, retry_on_intr};
 use super::direct::SequentialFile;
 use super::overwrite::SyncedFile;
 use super::system::{Appender, Editor, FileSystem, Names, NewFile};
-use super::{Allocation, Holes, Overwriter, ReadAt, Space, edit, plain};
+use super::{Allocation, Holes, Overwriter, ReadAt, Space, plain};
 use crate::digest::{BLOCK_BYTES, block_count, block_len};
 use crate::patch::PAGE_BYTES;
 use crate::proc::descriptor_path;
@@ -92,7 +92,12 @@ impl FileSystem for RealFileSystem {
     }
 
     fn edit(&self, path: &Path) -> io::Result<Box<dyn Editor>> {
-        Ok(Box::new(edit::open(path)?))
+        let read_only = plain::try_open(path, OFlags::RDONLY)?;
+        let before = read_only.metadata()?.permissions();
+        read_only.set_permissions(Permissions::from_mode(before.mode() | WRITABLE))?;
+        let writable = plain::try_open(path, OFlags::WRONLY);
+        read_only.set_permissions(before)?;
+        Ok(Box::new(writable?))
     }
 
     fn draft(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
