@@ -1,6 +1,6 @@
 //! A machine under `--to` has no room for a second base, and gets patches of several times its state.
 //!
-//! Its saves go on, a person's pin stays, and the newest version survives a power cut at any step of a merge (R13, R21).
+//! Its saves continue, a person's pin stays, and the newest version survives a power cut at any step of a merge (R13, R21).
 
 use std::time::Duration;
 

@@ -95,7 +95,7 @@ impl PatchedCopy {
                 Source::Base => {}
                 Source::Hole => holes.data(self.in_base(&bytes)).try_for_each(|data| base.clear(data))?,
                 Source::Patches(offset) => {
-                    // Such an extent lies within one block.
+                    // Such an extent is in one block.
                     let pages = buffer.get_mut(..bytes.clone().count()).ok_or(ErrorKind::InvalidData)?;
                     self.patches.read_exact_at(pages, offset).map_err(unreadable)?;
                     base.write_at(pages, bytes.start)?;
