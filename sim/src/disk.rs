@@ -246,9 +246,12 @@ impl MemDisk {
         self.open(&self.disk.patches(stack))?.flip(record as usize * PAGE_BYTES + offset)
     }
 
-    /// Inverts one byte of a patched copy's base. Fails with `NotFound` for a plain copy.
+    /// Inverts one byte of a patched copy's base. Fails with `NotFound` for a plain copy, and with `ResourceBusy` if the
+    /// base is also a spool file, which the application may save again.
     pub fn rot_base(&self, copy: CopyId, offset: usize) -> io::Result<()> {
-        self.open(&self.disk.base(self.position(copy).ok_or(io::ErrorKind::NotFound)?.stack))?.flip(offset)
+        let base = self.open(&self.disk.base(self.position(copy).ok_or(io::ErrorKind::NotFound)?.stack))?;
+        let is_spooled = self.system.state().files.has_link_under("spool/", &base);
+        if is_spooled { Err(io::ErrorKind::ResourceBusy.into()) } else { base.flip(offset) }
     }
 
     /// Returns the copies whose file or base is a hard link to the corrupt one of `copy`, as a rollback makes them.

@@ -122,6 +122,11 @@ impl Files {
         self.names.contains_key(path)
     }
 
+    /// Whether `file` has a name that starts with `prefix`.
+    pub fn has_link_under(&self, prefix: &str, file: &File) -> bool {
+        self.names.iter().any(|(path, other)| path.starts_with(prefix) && other.is_same(file))
+    }
+
     /// Creates an empty file and reserves `bytes` for it. Fails with `AlreadyExists` or `StorageFull`.
     pub fn create(&mut self, path: &str, bytes: u64) -> io::Result<File> {
         if self.exists(path) {
