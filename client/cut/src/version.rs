@@ -29,10 +29,29 @@ use cairn_client_files::page_hashes::PageHash;
 use cairn_client_files::tree::image::{Index, Layout, PAGE};
 use cairn_client_files::{BUFFER_BYTES, parts};
 
-/// Size from which a spool file takes the place of its pages in the mirror while it is written, in bytes.
+/// Size from which a whole version takes the place of its pages in the mirror even on a large disk, in bytes.
 const MOVED_BYTES_MIN: u64 = 32 << 20;
-/// Number of bytes that are written between two releases of those pages.
+/// Number of bytes that are written between two releases of such pages.
 const MOVE_STEP_BYTES: u64 = 8 << 20;
+
+/// The kind of a spool file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Spooled {
+    Whole,
+    Patch,
+}
+
+impl Spooled {
+    /// Returns whether the pages move out of the mirror while `length` bytes are written, so that the disk holds them once.
+    pub(crate) fn moves(self, length: u64, room: u64, is_refilled: bool) -> bool {
+        match self {
+            // A refilled mirror keeps its pages while there is room, for the next attempt.
+            Self::Whole => room < length || length >= MOVED_BYTES_MIN && !is_refilled,
+            // The node needs the same room again. Scattered pages are slow to release, so they move only if they must.
+            Self::Patch => room / 2 < length,
+        }
+    }
+}
 
 /// The source of a range of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,7 +211,7 @@ impl Versions {
         let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, target);
         let header = patch_file_header(patch)?;
         let mut header = header.as_slice();
-        self.spool(mirror, patch.data().collect(), target, must_stop, |bytes, _| {
+        self.spool(mirror, (Spooled::Patch, patch.data().collect()), target, must_stop, |bytes, _| {
             buffered.write_all(std::mem::take(&mut header)).and_then(|()| buffered.write_all(bytes))
         })?;
         buffered.write_all(header).and_then(|()| buffered.flush())
@@ -203,21 +222,22 @@ impl Versions {
         target.set_len(self.size)?;
         let pages = |(bytes, _): (&Range<u64>, _)| bytes.start..bytes.end.next_multiple_of(PAGE).min(self.size);
         let data = self.origins.iter().map(pages).collect::<RangeSet<u64>>().into_iter().collect();
-        self.spool(mirror, data, target, must_stop, |bytes, offset| target.write_all_at(bytes, offset))
+        self.spool(mirror, (Spooled::Whole, data), target, must_stop, |bytes, offset| {
+            target.write_all_at(bytes, offset)
+        })
     }
 
-    /// Works like [`Versions::copy`] for the file `target`. The pages of a large one move out of the mirror, so that the disk
-    /// holds them once. A refilled mirror keeps them while there is room, for the next attempt.
+    /// Works like [`Versions::copy`] for the file `target`, and may [move](Spooled::moves) the pages.
     fn spool(
         &self,
         mirror: &mut Mirror,
-        ranges: Vec<Range<u64>>,
+        (kind, ranges): (Spooled, Vec<Range<u64>>),
         target: &File,
         must_stop: &Limit<'_>,
         mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let (length, reserve) = (ranges.iter().map(|bytes| bytes.end - bytes.start).sum::<u64>(), mirror.reserve());
-        let moves = length >= MOVED_BYTES_MIN && (!mirror.is_refilled() || reserve.room(target)? < length);
+        let moves = length > MOVE_STEP_BYTES && kind.moves(length, reserve.room(target)?, mirror.is_refilled());
         let freed = if moves { mirror.stored_bytes().saturating_sub(MOVE_STEP_BYTES) } else { 0 };
         reserve.check(target, length.saturating_sub(freed))?;
         let (mut written, mut unchecked) = (Vec::new(), 0);

@@ -2,6 +2,7 @@
 
 use super::takeover::distinct_pages;
 use super::*;
+use crate::version::Spooled;
 
 /// Returns a saved file of this many bytes.
 fn saved_file(bytes: u32) -> World {
@@ -44,6 +45,12 @@ fn large_version_takes_the_place_of_its_pages() {
     let version = written(|file| world.versions.write_whole(&mut world.mirror, file, NEVER).unwrap());
     assert!(version == vec![1; 40 << 20]);
     assert_eq!(world.mirror.stored_bytes(), 0);
+}
+
+#[test]
+fn pages_of_a_patch_move_only_if_the_disk_cannot_hold_two_more_copies() {
+    let moves = |room: u64| Spooled::Patch.moves(40 << 20, room << 20, false);
+    assert_eq!([30, 79, 80].map(moves), [true, true, false]);
 }
 
 #[test]
