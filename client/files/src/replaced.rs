@@ -26,9 +26,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cairn_client_protocol::fault::FileFault;
-use rustix::fs::{fstatvfs, syncfs};
+use rustix::fs::syncfs;
 
 use crate::annex::{self, folder_beside};
+use crate::room::Reserve;
 use crate::sibling::{sibling, sibling_with_room};
 use crate::temporary::{discard, part_path};
 use crate::tree::walk::walk;
@@ -102,46 +103,61 @@ fn protected_name(path: &Path) -> io::Result<PathBuf> {
 /// Removes unprotected copies of `path`, oldest first, until its file system has `bytes` free. Removes nothing if
 /// that cannot free enough space. Returns the removed copies.
 ///
+/// All but the newest copy also give way to the program's reserve. The newest may have the only unsaved writes.
+///
 /// # Errors
 /// The free space is unknown, or a copy cannot be removed.
 pub fn make_room(path: &Path, bytes: u64) -> Result<Vec<PathBuf>, FileFault> {
     let folder = &folder_beside(path);
     let failed = |error: io::Error| FileFault::new("make room in", folder, &error);
     let opened = File::open(folder).map_err(failed)?;
-    let free = || -> Result<u64, FileFault> {
-        let disk = fstatvfs(&opened).map_err(|error| failed(error.into()))?;
-        // Some file systems report no sizes.
-        Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
-    };
-    if free()? >= bytes {
+    let (free, reserve) = Reserve::Kept.measure(&opened).map_err(failed)?;
+    if bytes == 0 || free.saturating_sub(reserve) >= bytes {
         return Ok(Vec::new());
     }
-    remove_oldest(path, bytes, &|| {
+    give_way(path, bytes, reserve, &|| {
         // Some file systems release the space of removed files only after a sync.
         syncfs(&opened).map_err(|error| failed(error.into()))?;
-        free()
+        Ok(Reserve::Kept.measure(&opened).map_err(failed)?.0)
     })
 }
 
-/// Removes unprotected copies until `free` returns at least `bytes`; none if that would not be enough.
-fn remove_oldest(
+/// Works like [`make_room`] on a file system whose free bytes `free` returns.
+fn give_way(
     path: &Path,
+    bytes: u64,
+    reserve: u64,
+    free: &dyn Fn() -> Result<u64, FileFault>,
+) -> Result<Vec<PathBuf>, FileFault> {
+    let mut removed = remove_oldest(&replaced(path), bytes, free)?;
+    if let Some((newest, older)) = replaced(path).split_last() {
+        removed.extend(remove_oldest(older, bytes.saturating_add(reserve), free)?);
+        if let Some(left) = free()?.checked_sub(bytes).filter(|left| *left < reserve) {
+            let (left, newest) = (left >> 20, newest.display());
+            tracing::warn!("the load leaves only {left} MiB free; check {newest}, and then remove it");
+        }
+    }
+    Ok(removed)
+}
+
+/// Removes `copies` in their order until `free` returns at least `bytes`; none if that would not be enough.
+fn remove_oldest(
+    copies: &[PathBuf],
     bytes: u64,
     free: &dyn Fn() -> Result<u64, FileFault>,
 ) -> Result<Vec<PathBuf>, FileFault> {
-    let copies = replaced(path);
     let held = copies.iter().fold(0, |sum: u64, copy| sum.saturating_add(disk_bytes(copy)));
     let mut removed = Vec::new();
-    if free()?.saturating_add(held) < bytes {
+    if copies.is_empty() || free()?.saturating_add(held) < bytes {
         return Ok(removed);
     }
     for copy in copies {
         if free()? >= bytes {
             break;
         }
-        remove_copy(&copy).map_err(|error| FileFault::new("remove", &copy, &error))?;
+        remove_copy(copy).map_err(|error| FileFault::new("remove", copy, &error))?;
         tracing::warn!("removed {} to make room for {bytes} bytes", copy.display());
-        removed.push(copy);
+        removed.push(copy.clone());
     }
     Ok(removed)
 }

@@ -51,7 +51,7 @@ impl Reserve {
     }
 
     /// Returns the free bytes, and those that must stay free.
-    fn measure(self, file: impl AsFd) -> io::Result<(u64, u64)> {
+    pub(crate) fn measure(self, file: impl AsFd) -> io::Result<(u64, u64)> {
         let disk = fstatvfs(file)?;
         let size = disk.f_blocks.saturating_mul(disk.f_frsize);
         // Some file systems report no sizes.

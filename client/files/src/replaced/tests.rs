@@ -35,26 +35,41 @@ fn rows(path: &Path) -> u32 {
 
 /// Removes all copies that are not protected.
 fn remove_all(path: &Path) -> Vec<PathBuf> {
-    remove_oldest(path, 1, &|| Ok(u64::from(replaced(path).is_empty()))).unwrap()
+    remove_oldest(&replaced(path), 1, &|| Ok(u64::from(replaced(path).is_empty()))).unwrap()
+}
+
+/// Returns three copies of `path`, and the space of each.
+fn three_copies(path: &Path) -> ([PathBuf; 3], u64) {
+    let copies = [(); 3].map(|()| {
+        fs::write(path, vec![1; 65_536]).unwrap();
+        File::open(path).unwrap().sync_all().unwrap();
+        put_aside(path).unwrap().unwrap()
+    });
+    let each = disk_bytes(&copies[0]);
+    assert!(each >= 65_536);
+    (copies, each)
 }
 
 #[test]
 fn oldest_copies_are_removed_only_if_that_frees_enough_space() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
-    let copies: Vec<PathBuf> = (0..3)
-        .map(|_| {
-            fs::write(&path, vec![1; 65_536]).unwrap();
-            File::open(&path).unwrap().sync_all().unwrap();
-            put_aside(&path).unwrap().unwrap()
-        })
-        .collect();
-    let each = disk_bytes(&copies[0]);
-    assert!(each >= 65_536);
+    let (copies, each) = three_copies(&path);
     let free = || Ok((3 - replaced(&path).len() as u64) * each);
-    assert_eq!(remove_oldest(&path, 3 * each + 1, &free).unwrap(), [""; 0].map(PathBuf::from));
-    assert_eq!(remove_oldest(&path, 2 * each, &free).unwrap(), copies[..2]);
+    assert_eq!(give_way(&path, 3 * each + 1, 0, &free).unwrap(), [""; 0].map(PathBuf::from));
+    assert_eq!(give_way(&path, 2 * each, 0, &free).unwrap(), copies[..2]);
     assert!(make_room(&path, u64::MAX).unwrap().is_empty() && copies[2].exists());
+}
+
+#[test]
+fn older_copies_give_way_to_the_reserve_but_the_newest_only_to_the_load() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
+    let (copies, each) = three_copies(&path);
+    let free = || Ok((3 - replaced(&path).len() as u64) * each);
+    assert_eq!(give_way(&path, each, 1, &free).unwrap(), copies[..2]);
+    assert!(give_way(&path, 2 * each, 1, &free).unwrap().is_empty());
+    assert_eq!(give_way(&path, 3 * each, 1, &free).unwrap(), copies[2..]);
 }
 
 #[test]
