@@ -44,7 +44,7 @@ impl Patcher<'_> {
     ) -> io::Result<(CopyId, Patched)> {
         let Self { core, meter } = *self;
         let turn = meter.while_queued(&core.env, core.storage.queue_for_patch(segment.id)).await;
-        if core.serves_one_agent() {
+        if core.serves_one_agent() && !core.env.disk.can_patch(parent) {
             // After a start, only a second base could otherwise take the patch.
             let disk = core.env.disk.clone();
             core.env.blocking(move || disk.reclaim(parent)).await?;
