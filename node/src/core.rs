@@ -36,7 +36,7 @@ use crate::core::state_sizes::StateSizes;
 use crate::core::survey::SurveyCache;
 use crate::env::Env;
 use crate::global::GlobalStorage;
-use crate::history::{Histories, HistoryRole, HistorySetup};
+use crate::history::{Histories, HistorySetup};
 use crate::raft::View;
 use crate::storage::Storage;
 use crate::support::jobs::Jobs;
@@ -186,6 +186,6 @@ impl Core {
 
     /// Returns whether this is the node of `--to`. No other process keeps its files open, and the bucket has the history.
     pub(crate) fn serves_one_agent(&self) -> bool {
-        self.histories.as_ref().is_some_and(|it| matches!(it.setup.role, HistoryRole::Embedded { .. }))
+        self.histories.as_ref().is_some_and(|it| it.setup.serves_one_agent())
     }
 }

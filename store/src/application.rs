@@ -53,9 +53,13 @@ impl Application {
     /// Returns whether an agent may remove the pin of this version.
     pub(crate) fn may_unpin(&self, version: Version) -> bool {
         let is_abandoned = self.fell_back.is_some_and(|step| step.from == version);
-        // A failing command may still need a version from before its failures.
-        let may_be_needed = self.failing.as_ref().is_some_and(|failing| version <= failing.head);
-        !is_abandoned && !may_be_needed && (self.pins.contains(&version) || self.earlier_pins.contains(&version))
+        let is_of_agent = self.pins.contains(&version) || self.earlier_pins.contains(&version);
+        is_of_agent && !is_abandoned && !self.may_go_back_to(version)
+    }
+
+    /// Returns whether a failing command may still need this version, because it is from before the failures.
+    pub(crate) fn may_go_back_to(&self, version: Version) -> bool {
+        self.failing.as_ref().is_some_and(|failing| version <= failing.head)
     }
 
     /// Records that the command has run well, or has ended on purpose.

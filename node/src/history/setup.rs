@@ -67,6 +67,10 @@ impl HistorySetup {
         matches!(self.role, HistoryRole::Embedded { is_fenced: true, .. })
     }
 
+    pub(crate) fn serves_one_agent(&self) -> bool {
+        matches!(self.role, HistoryRole::Embedded { .. })
+    }
+
     pub(crate) fn is_mirrored(&self) -> bool {
         matches!(self.role, HistoryRole::Mirrored { .. })
     }

@@ -59,10 +59,10 @@ impl Storage {
         self.finish_compaction(written, base, stack, carries).await
     }
 
-    /// Returns whether a merge of this stack would carry at most `limit` bytes, if the `spared` versions were removed.
-    pub async fn can_merge(&self, stack: StackId, limit: u64, spared: &BTreeSet<Version>) -> io::Result<bool> {
+    /// Returns whether a merge of this stack would carry at most `limit` bytes, once the versions `given_up` are removed.
+    pub async fn can_merge(&self, stack: StackId, limit: u64, given_up: &BTreeSet<Version>) -> io::Result<bool> {
         let mut members = self.members_of(stack, None).await?;
-        members.older.retain(|info| !spared.contains(&info.version));
+        members.older.retain(|info| !given_up.contains(&info.version));
         Ok(self.can_carry(&members, limit).await)
     }
 

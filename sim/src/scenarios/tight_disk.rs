@@ -1,14 +1,19 @@
 //! A machine under `--to` has no room for a second base, and gets patches of several times its state.
 //!
 //! Its saves continue, a person's pin stays, and the newest version survives a power cut at any step of a merge (R13, R21).
+//! The history keeps a version that the agent has abandoned.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use cairn_client_protocol::api::SaveRequest;
+use cairn_client_protocol::api::agent::SendReport;
 use cairn_client_protocol::api::file::Save;
 use cairn_client_protocol::api::history::TakeOptions;
+use cairn_node_history::{Choice, Restore};
+use cairn_store::application::{OwnerReport, Report};
 use cairn_store::digest::{BLOCK_BYTES, Digest};
+use cairn_store::name::Name;
 use cairn_store::patch::{Edit, PatchBuilder};
 use cairn_store::segment::{Kind, Version};
 use tokio::time::sleep;
@@ -61,6 +66,7 @@ pub(super) async fn play(world: Cluster) -> anyhow::Result<()> {
         writer.rest().await?;
     }
     ensure!(machine.disk.compacted() > 0, "no stack was merged");
+    writer.abandoned_version_moves_to_the_history().await?;
     writer.pinned_version_stays().await
 }
 
@@ -124,6 +130,31 @@ impl Writer<'_> {
         until_reached(cluster).await?;
         self.take().await?;
         ensure!(cluster.load_copied(&machine.name, NAME).await?.1 == self.bytes, "the load returned the wrong bytes");
+        Ok(())
+    }
+
+    /// Reports a step back as an agent does, and then changes all pages.
+    async fn abandoned_version_moves_to_the_history(&mut self) -> anyhow::Result<()> {
+        let Self { cluster, machine, .. } = *self;
+        let name: Name = NAME.parse()?;
+        let segment = || machine.view()?.state.by_name(&name).cloned();
+        let good = self.write_little().await?;
+        let abandoned = self.write_little().await?;
+        let digest = Digest::of(&self.bytes);
+        let report = Report::Owner(segment().context("no segment")?.epoch, OwnerReport::FellBack(good));
+        let (request, node) = (cluster.new_request(), machine.name.parse()?);
+        let report = SendReport { request, name: name.clone(), node, report, wait: PASS_MAX };
+        cluster.client(&machine.name)?.send(&report).await?;
+        for _ in 0..ROUNDS {
+            self.write_much().await?;
+            self.rest().await?;
+        }
+        ensure!(!segment().context("no segment")?.versions.contains_key(&abandoned), "the node has kept its copy");
+        let history = histories::open_history(cluster)?;
+        let pins = history.safety_pins().await?;
+        ensure!(pins.iter().any(|pin| pin.version == abandoned), "the history has only the pins {pins:?}");
+        let restore = Restore::open(&history, Choice::Number(abandoned)).await?;
+        ensure!(restore.manifest().digest == digest, "the abandoned version has other bytes");
         Ok(())
     }
 

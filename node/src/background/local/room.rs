@@ -36,24 +36,27 @@ pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Re
     if examined.replace(now) == Some(now) {
         return Ok(());
     }
-    for segment in state.segments.values() {
-        if state.head_of(segment.id).is_some_and(|head| is_tight(room / 2, head.size)) {
-            // A patch must not take the room that the merge counts on.
-            let _turn = core.requests.names.wait(&segment.name).await;
-            core.storage.space.reserve_for_merge(0);
-            let relieved = relieve_segment(core, segment.id).await;
-            let usage = usage_of_head(core, segment.id).await;
-            core.storage.space.reserve_for_merge(usage.map_or(0, |usage| usage.growth));
-            match relieved {
-                // An upload or a scrub is still reading an older version.
-                Err(error) if error.kind() == ErrorKind::ResourceBusy => *examined = None,
-                relieved => relieved.inspect_err(|_| *examined = None)?,
-            }
-        } else {
-            core.storage.space.reserve_for_merge(0);
-        }
+    let is_due =
+        |segment: &&Arc<Segment>| state.head_of(segment.id).is_some_and(|head| is_tight(room / 2, head.size));
+    let (mut growth, mut outcome) = (0, Ok(()));
+    for segment in state.segments.values().filter(is_due) {
+        // A patch must not take the room that the merge counts on.
+        let _turn = core.requests.names.wait(&segment.name).await;
+        core.storage.space.reserve_for_merge(0);
+        outcome = outcome.and(relieve_segment(core, segment.id).await);
+        // The names are merged in turn, so the largest need suffices.
+        growth = usage_of_head(core, segment.id).await.map_or(growth, |usage| usage.growth.max(growth));
+        core.storage.space.reserve_for_merge(growth);
     }
-    Ok(())
+    core.storage.space.reserve_for_merge(growth);
+    match outcome.inspect_err(|_| *examined = None) {
+        // An upload or a scrub is still reading an older version.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+            tracing::debug!(%error, "cannot make room yet; will retry");
+            Ok(())
+        }
+        outcome => outcome,
+    }
 }
 
 async fn relieve_segment(core: &Arc<Core>, id: SegmentId) -> io::Result<()> {
@@ -133,11 +136,16 @@ async fn delete_removed(core: &Arc<Core>, segment: &Segment) -> io::Result<()> {
     release_files(core, segment.id).await
 }
 
-/// Removes a version and an agent's pin on it. The state machine keeps a version that a person has pinned meanwhile.
+/// Removes a version and an agent's pin on it.
 async fn give_up(core: &Core, Segment { id: segment, name, .. }: &Segment, version: Version) -> io::Result<()> {
     tracing::warn!(%name, %version, "giving up a local version to make room");
     let (segment, node) = (*segment, core.me());
-    let unpin = |request| Command::Report { request, segment, node, report: Report::Unpin(version) };
+    let step_back = core.now().state.applications.get(&segment).and_then(|application| application.fell_back);
+    let unpin = |request| match step_back.is_some_and(|step| step.from == version) {
+        // No agent can unpin the version that it has abandoned.
+        true => Command::Unpin { request, segment, version: Some(version) },
+        false => Command::Report { request, segment, node, report: Report::Unpin(version) },
+    };
     let remove = |request| Command::Unregister { request, segment, scope: Scope::Version(version) };
     let deadline = core.env.clock.now() + core.limits.idle;
     for command in [&unpin as &(dyn Fn(Request) -> Command + Sync), &remove] {

@@ -1,15 +1,21 @@
 //! Gives a history the safety pins of its segment (R27).
 //!
 //! An upload may skip versions, but not a pinned one. The pins of earlier machines exist only in the history, and end by
-//! their age.
+//! their age. So does the pin of a version that the agent of `--to` has abandoned, which its node may have to give up.
+
+use std::collections::BTreeSet;
 
 use cairn_client_protocol::api::Error;
 use cairn_node_history::{SafetyNote, Tip, Writer};
+use cairn_store::application::FellBack;
 use cairn_store::meta::State;
 use cairn_store::safety::Cause;
 use cairn_store::segment::Segment;
 
 use super::Uploader;
+
+/// The generation of a pin that only the history has.
+const NO_GENERATION: u64 = u64::MAX;
 
 impl Uploader {
     /// Pins the newest version of `tip` before the next upload, which is a rollback. A history of Python's `local` lists
@@ -24,7 +30,9 @@ impl Uploader {
     /// Uploads and pins the versions with a safety pin that the history lacks. The caller holds `uploading`.
     pub(super) async fn append_pinned(&self, writer: &Writer, state: &State, segment: &Segment) -> Result<(), Error> {
         self.update_safety_pins(writer, state, segment).await?;
-        for (version, _) in state.safety_pins_of(segment) {
+        let abandoned = self.step_back(state, segment).map(|step| step.from);
+        let pinned = state.safety_pins_of(segment).map(|(version, _)| version);
+        for version in pinned.chain(abandoned).collect::<BTreeSet<_>>() {
             let copies = segment.versions.get(&version).into_iter().flat_map(|record| record.durable());
             let is_here = copies.map(|copy| copy.node).any(|node| node == self.node.cluster.me());
             if is_here && writer.can_append(version).await {
@@ -33,6 +41,12 @@ impl Uploader {
             }
         }
         Ok(())
+    }
+
+    /// Returns the last step back of this node's only agent, once a version has followed the abandoned one.
+    fn step_back(&self, state: &State, segment: &Segment) -> Option<FellBack> {
+        let step = state.applications.get(&segment.id)?.fell_back?;
+        (self.node.setup.serves_one_agent() && step.from < segment.head).then_some(step)
     }
 
     /// Ends the expired pins of an idle name. During an upload, that upload has just done so.
@@ -56,14 +70,14 @@ impl Uploader {
         }
         let (now, generation) = (self.node.env.clock.wall(), segment.epoch.generation());
         let own = |version| state.safety_pins_of(segment).find(|(pinned, _)| *pinned == version);
-        let note = own(writer.newest()).map(|(version, pin)| SafetyNote {
-            version,
-            since: pin.since,
-            generation,
-            size: segment.versions.get(&version).map_or(0, |record| record.size),
-            cause: pin.cause,
-        });
-        let new = self.status().rolled_back.filter(|note| note.version == writer.newest()).or(note);
+        let version = writer.newest();
+        let size = segment.versions.get(&version).map_or(0, |record| record.size);
+        let note = |since, generation, cause| SafetyNote { version, since, generation, size, cause };
+        let rolled_back = self.status().rolled_back.filter(|note| note.version == version);
+        let abandoned = self.step_back(state, segment).filter(|step| step.from == version);
+        let new = rolled_back
+            .or(abandoned.map(|step| note(step.at, NO_GENERATION, Cause::RolledBack)))
+            .or(own(version).map(|(_, pin)| note(pin.since, generation, pin.cause)));
         // A rollback to a pinned version ends its pin, which the history needs until it has that rollback.
         let is_current = writer.newest() >= segment.head;
         // This node may not have applied the commit that has put another node's pin into effect.

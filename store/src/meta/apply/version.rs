@@ -157,10 +157,11 @@ impl State {
     }
 
     /// Returns the versions that a node with little room may give up, because their history has a later one. A person's
-    /// pin, a safety pin, a rule or an order keeps a version.
+    /// pin, a safety pin, a rule or an order keeps a version. The history has pinned an abandoned version itself.
     pub fn expendable_versions(&self, segment: &Segment) -> BTreeSet<Version> {
         let is_agent_pin = |version: &Version| {
-            self.applications.get(&segment.id).is_some_and(|it| it.pins.contains(version) && it.may_unpin(*version))
+            let application = self.applications.get(&segment.id);
+            application.is_some_and(|it| it.pins.contains(version) && !it.may_go_back_to(*version))
         };
         let pinned = segment.versions.iter().filter(|(version, record)| record.pinned && !is_agent_pin(version));
         let mut needed: BTreeSet<Version> = pinned.map(|(version, _)| *version).collect();
