@@ -13,6 +13,7 @@ use cairn_store::archive::history::{Cursor, CursorState};
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::lease::LEASE_MAX;
 use cairn_store::meta::{Command, Rejection, Request, Scope, State};
+use cairn_store::plan::room::is_tight;
 use cairn_store::segment::{Segment, Version};
 
 use crate::history::{Histories, UntakenImport, Wanted, download};
@@ -23,6 +24,9 @@ use crate::support::jobs::Meter;
 
 /// Longest interval between two checks of a lease that an outage has prolonged.
 const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval and number of the checks for the space of a removed segment.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const ROOM_CHECKS_MAX: u32 = 75;
 
 pub(super) struct Take<'a> {
     pub(super) service: &'a Service,
@@ -176,15 +180,44 @@ impl Take<'_> {
             after: tip.epoch(),
             renumbered: options.roll_back_to.map(|_| tip.version.next()),
         };
+        let size = tip.size().unwrap_or(0);
+        let mut outdated = outdated;
+        let room = self.service.core.storage.room().await;
+        if let Some(segment) = outdated.take_if(|it| is_tight(room, size) && self.is_expendable(state, it)) {
+            tracing::info!(%name, "removing the outdated local versions to make room for the download");
+            self.remove(state, segment).await?;
+            self.await_room(size).await;
+        }
         let (import, version) = download(&self.histories, name, wanted, &self.meter).await?;
-        if let Some(&Segment { id: segment, epoch, .. }) = outdated {
-            // The caller is an embedded node's only agent, so the lease is that of a dead one.
-            if state.lease(segment).is_some() && self.histories.setup.lease().is_some() {
-                self.propose(Command::Release { request: self.step(), segment, epoch }).await?;
-            }
-            self.propose(Command::Unregister { request: self.step(), segment, scope: Scope::Segment }).await?;
+        if let Some(segment) = outdated {
+            self.remove(state, segment).await?;
         }
         self.propose(import).await.map(|()| version)
+    }
+
+    /// Returns whether an outdated segment may go before its successor has arrived, because its head was uploaded.
+    fn is_expendable(&self, state: &State, segment: &Segment) -> bool {
+        let uploaded = state.cursors.get(&segment.id).map_or(Version::NONE, |cursor| cursor.version);
+        self.histories.setup.serves_one_agent() && uploaded >= segment.head
+    }
+
+    async fn remove(&self, state: &State, &Segment { id: segment, epoch, .. }: &Segment) -> Result<(), Error> {
+        // The caller is an embedded node's only agent, so the lease is that of a dead one.
+        if state.lease(segment).is_some() && self.histories.setup.lease().is_some() {
+            self.propose(Command::Release { request: self.step(), segment, epoch }).await?;
+        }
+        self.propose(Command::Unregister { request: self.step(), segment, scope: Scope::Segment }).await
+    }
+
+    /// Gives the collector time to free `bytes`. The download reports a lack that remains.
+    async fn await_room(&self, bytes: u64) {
+        let core = &self.service.core;
+        for _ in 0..ROOM_CHECKS_MAX {
+            if core.storage.room().await >= bytes {
+                return;
+            }
+            core.env.clock.sleep(ROOM_CHECK_INTERVAL).await;
+        }
     }
 
     /// Lets a segment continue although the store has never replied, if it may. Otherwise returns the store's `error`.

@@ -145,6 +145,20 @@ fn state_without_room_for_a_second_base_stays_saved_while_it_is_overwritten() {
 }
 
 #[test]
+fn state_without_room_for_a_second_copy_on_its_node_starts_after_a_rollback() {
+    let bucket = Bucket::in_directory();
+    let Some(_disk) = Mount::small(&bucket.folder("disk"), 128 * MIB) else { return };
+    let state = bucket.folder("disk/app");
+    files::random(&state, "data", 46 * MIB, 1);
+    stop(serve(&bucket, "")).expect(0);
+    fs::write(state.join("mistake"), "").unwrap();
+    stop(serve(&bucket, "")).expect(0);
+    bucket.cairn("rollback app --to URL --version 1").expect(0);
+    stop(serve(&bucket, "")).expect(0);
+    assert!(state.join("data").exists() && !state.join("mistake").exists());
+}
+
+#[test]
 fn excluded_log_of_a_saved_database_is_reported() {
     let bucket = Bucket::in_directory();
     let state = bucket.folder("disk/app");
