@@ -129,35 +129,26 @@ fn give_way(
     reserve: u64,
     free: &dyn Fn() -> Result<u64, FileFault>,
 ) -> Result<Vec<PathBuf>, FileFault> {
-    let mut removed = remove_oldest(&replaced(path), bytes, free)?;
-    if let Some((newest, older)) = replaced(path).split_last() {
-        removed.extend(remove_oldest(older, bytes.saturating_add(reserve), free)?);
-        if let Some(left) = free()?.checked_sub(bytes).filter(|left| *left < reserve) {
-            let (left, newest) = (left >> 20, newest.display());
-            tracing::warn!("the load leaves only {left} MiB free; check {newest}, and then remove it");
-        }
-    }
-    Ok(removed)
-}
-
-/// Removes `copies` in their order until `free` returns at least `bytes`; none if that would not be enough.
-fn remove_oldest(
-    copies: &[PathBuf],
-    bytes: u64,
-    free: &dyn Fn() -> Result<u64, FileFault>,
-) -> Result<Vec<PathBuf>, FileFault> {
+    let copies = replaced(path);
     let held = copies.iter().fold(0, |sum: u64, copy| sum.saturating_add(disk_bytes(copy)));
     let mut removed = Vec::new();
     if copies.is_empty() || free()?.saturating_add(held) < bytes {
         return Ok(removed);
     }
-    for copy in copies {
-        if free()? >= bytes {
-            break;
+    for copy in &copies {
+        let (free, is_newest) = (free()?, copies.last() == Some(copy));
+        match free.checked_sub(bytes) {
+            Some(left) if left >= reserve => break,
+            Some(left) if is_newest => {
+                let (left, copy) = (left >> 20, copy.display());
+                tracing::warn!("the load leaves only {left} MiB free; check {copy}, and then remove it");
+            }
+            _ => {
+                remove_copy(copy).map_err(|error| FileFault::new("remove", copy, &error))?;
+                tracing::warn!("removed {} to make room for {bytes} bytes", copy.display());
+                removed.push(copy.clone());
+            }
         }
-        remove_copy(copy).map_err(|error| FileFault::new("remove", copy, &error))?;
-        tracing::warn!("removed {} to make room for {bytes} bytes", copy.display());
-        removed.push(copy.clone());
     }
     Ok(removed)
 }

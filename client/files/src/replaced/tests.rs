@@ -35,7 +35,7 @@ fn rows(path: &Path) -> u32 {
 
 /// Removes all copies that are not protected.
 fn remove_all(path: &Path) -> Vec<PathBuf> {
-    remove_oldest(&replaced(path), 1, &|| Ok(u64::from(replaced(path).is_empty()))).unwrap()
+    give_way(path, 1, 0, &|| Ok(u64::from(replaced(path).is_empty()))).unwrap()
 }
 
 /// Returns three copies of `path`, and the space of each.
@@ -67,7 +67,7 @@ fn older_copies_give_way_to_the_reserve_but_the_newest_only_to_the_load() {
     let path = dir.path().join("state");
     let (copies, each) = three_copies(&path);
     let free = || Ok((3 - replaced(&path).len() as u64) * each);
-    assert_eq!(give_way(&path, each, 1, &free).unwrap(), copies[..2]);
+    assert_eq!(give_way(&path, each, 9 * each, &free).unwrap(), copies[..2]);
     assert!(give_way(&path, 2 * each, 1, &free).unwrap().is_empty());
     assert_eq!(give_way(&path, 3 * each, 1, &free).unwrap(), copies[2..]);
 }
