@@ -49,8 +49,8 @@ fn large_version_takes_the_place_of_its_pages() {
 
 #[test]
 fn pages_of_a_patch_move_only_if_the_disk_cannot_hold_two_more_copies() {
-    let moves = |room: u64| Spooled::Patch.moves(40 << 20, room << 20, false);
-    assert_eq!([30, 79, 80].map(moves), [true, true, false]);
+    let moves = |room: u64| Spooled::Patch.moves(10 << 20, room << 20, false);
+    assert_eq!([5, 19, 20].map(moves), [true, true, false]);
 }
 
 #[test]
