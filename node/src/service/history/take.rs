@@ -13,7 +13,6 @@ use cairn_store::archive::history::{Cursor, CursorState};
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::lease::LEASE_MAX;
 use cairn_store::meta::{Command, Rejection, Request, Scope, State};
-use cairn_store::plan::room::is_tight;
 use cairn_store::segment::{Segment, Version};
 
 use crate::history::{Histories, UntakenImport, Wanted, download};
@@ -183,7 +182,7 @@ impl Take<'_> {
         let size = tip.size().unwrap_or(0);
         let mut outdated = outdated;
         let room = self.service.core.storage.room().await;
-        if let Some(segment) = outdated.take_if(|it| is_tight(room, size) && self.is_expendable(state, it)) {
+        if let Some(segment) = outdated.take_if(|it| room < size && self.is_expendable(state, it)) {
             tracing::info!(%name, "removing the outdated local versions to make room for the download");
             self.remove(state, segment).await?;
             self.await_room(size).await;
