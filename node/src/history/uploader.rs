@@ -52,6 +52,8 @@ struct Status {
     failures: BTreeMap<Duty, String>,
     /// The pin of the version that an imported rollback replaces.
     rolled_back: Option<SafetyNote>,
+    /// The abandoned version, if the history is known to pin it.
+    pinned_abandoned: Option<Version>,
 }
 
 /// An operation whose failure is reported until it succeeds.

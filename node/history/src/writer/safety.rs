@@ -15,6 +15,11 @@ impl Writer {
         version > self.newest() && version >= self.highest.lock().await.0
     }
 
+    /// Returns whether the head pins this version.
+    pub async fn has_pinned(&self, version: Version) -> bool {
+        self.tenure.lock().await.head.pins.contains(&version)
+    }
+
     /// Pins the newest version for `new`, and ends the safety pins that `lasts` rejects or that `new` displaces. The
     /// caller must not append meanwhile. Sends no request unless something changes, or the notes are still unknown.
     ///

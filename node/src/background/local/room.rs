@@ -18,6 +18,7 @@ use cairn_store::segment::{Segment, Version};
 use super::collect::delete_due;
 use crate::core::Core;
 use crate::env::Disk;
+use crate::history::Uploader;
 use crate::service::step::propose_step;
 
 /// The revision of the state and the room in MiB. Nothing can be freed until one of them changes.
@@ -88,7 +89,7 @@ async fn merge_if_due(core: &Arc<Core>, segment: &Segment, stack: StackId, usage
     }
     let carried_max = carried_by_merge(usage.excess, room);
     if !core.storage.can_merge(stack, carried_max, &BTreeSet::new()).await? {
-        let expendable = core.now().state.expendable_versions(segment);
+        let expendable = expendable(core, segment);
         if !core.storage.can_merge(stack, carried_max, &expendable).await? {
             // A version that must stay differs too much.
             return Ok(());
@@ -96,6 +97,18 @@ async fn merge_if_due(core: &Arc<Core>, segment: &Segment, stack: StackId, usage
         give_up_outside(core, segment.id, None).await?;
     }
     core.storage.merge(stack).await
+}
+
+/// Returns the versions that may be given up. The uploader decides on one that the agent has abandoned.
+fn expendable(core: &Core, segment: &Segment) -> BTreeSet<Version> {
+    let state = core.now().state;
+    let mut versions = state.expendable_versions(segment);
+    if let Some(step) = state.applications.get(&segment.id).and_then(|application| application.fell_back)
+        && !uploader_of(core, segment.id).is_some_and(|uploader| uploader.may_give_up(step))
+    {
+        versions.remove(&step.from);
+    }
+    versions
 }
 
 /// Returns the newest copy that an interrupted merge has moved out of `stack`.
@@ -117,7 +130,7 @@ async fn moved_out_of(core: &Core, id: SegmentId, stack: StackId) -> io::Result<
 async fn give_up_outside(core: &Arc<Core>, id: SegmentId, stack: Option<StackId>) -> io::Result<()> {
     let state = core.now().state;
     let Some(segment) = state.segments.get(&id) else { return Ok(()) };
-    for version in state.expendable_versions(segment) {
+    for version in expendable(core, segment) {
         if stack.is_none() || stack_of(core, segment, version).await != stack {
             give_up(core, segment, version).await?;
             delete_due(core, &core.storage.copies_before(id, version.next()).await).await?;
@@ -136,12 +149,14 @@ async fn delete_removed(core: &Arc<Core>, segment: &Segment) -> io::Result<()> {
     release_files(core, segment.id).await
 }
 
-/// Removes a version and an agent's pin on it.
+/// Removes a version and an agent's pin on it. Fails if a person has pinned it meanwhile.
 async fn give_up(core: &Core, Segment { id: segment, name, .. }: &Segment, version: Version) -> io::Result<()> {
     tracing::warn!(%name, %version, "giving up a local version to make room");
     let (segment, node) = (*segment, core.me());
-    let step_back = core.now().state.applications.get(&segment).and_then(|application| application.fell_back);
-    let unpin = |request| match step_back.is_some_and(|step| step.from == version) {
+    let is_abandoned = core.now().state.applications.get(&segment).is_some_and(|application| {
+        application.pins.contains(&version) && application.fell_back.is_some_and(|step| step.from == version)
+    });
+    let unpin = |request| match is_abandoned {
         // No agent can unpin the version that it has abandoned.
         true => Command::Unpin { request, segment, version: Some(version) },
         false => Command::Report { request, segment, node, report: Report::Unpin(version) },
@@ -162,10 +177,14 @@ async fn give_up(core: &Core, Segment { id: segment, name, .. }: &Segment, versi
 
 /// Frees the space of the stacks that have lost their last copy.
 async fn release_files(core: &Core, id: SegmentId) -> io::Result<()> {
-    if let Some(uploader) = core.histories.as_ref().and_then(|histories| histories.running(id)) {
+    if let Some(uploader) = uploader_of(core, id) {
         uploader.reopen_parent().await;
     }
     core.env.on_disk(Disk::sweep_stacks).await
+}
+
+fn uploader_of(core: &Core, id: SegmentId) -> Option<Arc<Uploader>> {
+    core.histories.as_ref()?.running(id)
 }
 
 async fn usage_of_head(core: &Core, id: SegmentId) -> Option<CopyUsage> {

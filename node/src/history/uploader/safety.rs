@@ -9,7 +9,7 @@ use cairn_client_protocol::api::Error;
 use cairn_node_history::{SafetyNote, Tip, Writer};
 use cairn_store::application::FellBack;
 use cairn_store::meta::State;
-use cairn_store::safety::Cause;
+use cairn_store::safety::{Cause, SafetyPin};
 use cairn_store::segment::Segment;
 
 use super::Uploader;
@@ -43,6 +43,13 @@ impl Uploader {
         Ok(())
     }
 
+    /// Returns whether the node may give up the version that `step` has abandoned: the history pins it, or such a pin
+    /// would have expired.
+    pub(crate) fn may_give_up(&self, step: FellBack) -> bool {
+        let note = note_of(step, 0);
+        self.status().pinned_abandoned == Some(step.from) || note.has_expired(self.node.env.clock.wall())
+    }
+
     /// Returns the last step back of this node's only agent, once a version has followed the abandoned one.
     fn step_back(&self, state: &State, segment: &Segment) -> Option<FellBack> {
         let step = state.applications.get(&segment.id)?.fell_back?;
@@ -72,12 +79,12 @@ impl Uploader {
         let own = |version| state.safety_pins_of(segment).find(|(pinned, _)| *pinned == version);
         let version = writer.newest();
         let size = segment.versions.get(&version).map_or(0, |record| record.size);
-        let note = |since, generation, cause| SafetyNote { version, since, generation, size, cause };
         let rolled_back = self.status().rolled_back.filter(|note| note.version == version);
-        let abandoned = self.step_back(state, segment).filter(|step| step.from == version);
-        let new = rolled_back
-            .or(abandoned.map(|step| note(step.at, NO_GENERATION, Cause::RolledBack)))
-            .or(own(version).map(|(_, pin)| note(pin.since, generation, pin.cause)));
+        let step_back = self.step_back(state, segment);
+        let abandoned = step_back.filter(|step| step.from == version).map(|step| note_of(step, size));
+        let note =
+            |(_, pin): (_, SafetyPin)| SafetyNote { version, since: pin.since, generation, size, cause: pin.cause };
+        let new = rolled_back.or(abandoned).or(own(version).map(note));
         // A rollback to a pinned version ends its pin, which the history needs until it has that rollback.
         let is_current = writer.newest() >= segment.head;
         // This node may not have applied the commit that has put another node's pin into effect.
@@ -85,6 +92,16 @@ impl Uploader {
             note.generation == generation && note.version < segment.head && own(note.version).is_none()
         };
         let lasts = |note: &SafetyNote| !(note.has_expired(now) || is_current && has_ended(note));
-        self.check(writer.update_safety_pins(new, lasts, has_ended).await)
+        self.check(writer.update_safety_pins(new, lasts, has_ended).await)?;
+        if let Some(FellBack { from, .. }) = step_back {
+            let is_pinned = writer.has_pinned(from).await;
+            self.status().pinned_abandoned = is_pinned.then_some(from);
+        }
+        Ok(())
     }
+}
+
+/// Returns the pin of the version that `step` has abandoned, which has `size` bytes.
+fn note_of(step: FellBack, size: u64) -> SafetyNote {
+    SafetyNote { version: step.from, since: step.at, generation: NO_GENERATION, size, cause: Cause::RolledBack }
 }

@@ -157,7 +157,7 @@ impl State {
     }
 
     /// Returns the versions that a node with little room may give up, because their history has a later one. A person's
-    /// pin, a safety pin, a rule or an order keeps a version. The history has pinned an abandoned version itself.
+    /// pin, a safety pin, a rule or an order keeps a version. The caller decides on an abandoned version.
     pub fn expendable_versions(&self, segment: &Segment) -> BTreeSet<Version> {
         let is_agent_pin = |version: &Version| {
             let application = self.applications.get(&segment.id);
