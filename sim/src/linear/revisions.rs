@@ -250,11 +250,9 @@ fn unexplained(
     chronicle: &Chronicle,
 ) -> Vec<String> {
     let mut wrong = Vec::new();
+    let first = |call: &Call| first_asked.get(&call.request).copied().unwrap_or(call.asked);
     let possible = |call: &&&Call, event: &Event| {
-        let asked = first_asked.get(&call.request).copied().unwrap_or(call.asked);
-        // If the node was replaced during the call, the reply came from its successor and proves nothing.
-        let unknown = call.is_late(asked) || history.doubled.contains(&call.request);
-        (call.result().may_have_happened() || unknown) && asked.revision < event.revision
+        first_result(call, first(call), history).may_have_happened() && first(call).revision < event.revision
     };
     let mut takeovers = Takeovers::of(calls);
     for event in &timeline.events {
@@ -283,10 +281,11 @@ fn unexplained(
                 let unpinned = asked.clone().any(|call| is_unpin(&call.ask, version));
                 let pinned = before.is_some_and(|state| state.pinned.contains(&version));
                 let by_hand = asked.clone().any(|call| call.ask == Ask::Remove { version: Some(version) });
+                // The same entry may commit the next version.
                 let head = before.map_or(Version::NONE, |state| state.head).next();
-                let mut lowered = calls.iter().filter_map(|call| history.lowered_by(call));
-                let is_surplus = asked.any(|call| is_outlived(call, version, before))
-                    || lowered.any(|keep| version.0 + u64::from(keep) <= head.0);
+                let lowered = calls.iter().filter_map(|call| history.lowered_by(call));
+                let saved = asked.filter_map(|call| keep_of_newer(call, first(call), history, version));
+                let is_surplus = saved.chain(lowered).any(|keep| version.0 + u64::from(keep) <= head.0);
                 by_hand || ((!pinned || unpinned) && is_surplus)
             }
             (Change::Removed, None) => {
@@ -307,15 +306,19 @@ fn is_unpin(ask: &Ask, version: Version) -> bool {
     matches!(ask, Ask::Unpin { version: one } if one.is_none_or(|one| one == version))
 }
 
-/// Whether `call` is the save of a newer version whose `keep` allows retention to delete `version`.
-fn is_outlived(call: &Call, version: Version, before: Option<&NameState>) -> bool {
-    // The same entry may commit the next version.
-    let head = before.map_or(Version::NONE, |state| state.head).next();
-    let newer = match call.result() {
-        Reply::Saved { version: made, .. } => *made > version,
-        reply => *reply == Reply::Unknown,
-    };
-    matches!(call.ask, Ask::Save { keep, .. } if newer && version.0 + u64::from(keep) <= head.0)
+/// Returns the result of the first execution of a request that was first sent at `asked`. It is unknown if the reply
+/// may describe a second one: the cluster has forgotten the request, or the node was replaced during the call.
+fn first_result<'a>(call: &'a Call, asked: Moment, history: &History) -> &'a Reply {
+    if call.is_late(asked) || history.doubled.contains(&call.request) { &Reply::Unknown } else { call.result() }
+}
+
+/// Returns the `keep` of a save that may have committed a newer version than `version`.
+fn keep_of_newer(call: &Call, asked: Moment, history: &History, version: Version) -> Option<u32> {
+    match (&call.ask, first_result(call, asked, history)) {
+        (Ask::Save { keep, .. }, Reply::Saved { version: made, .. }) if *made > version => Some(*keep),
+        (Ask::Save { keep, .. }, Reply::Unknown) => Some(*keep),
+        _ => None,
+    }
 }
 
 /// Matches changes of owner to claims. While its reply is remembered, a request claims at most once per node. After a
@@ -368,5 +371,35 @@ impl<'a> Takeovers<'a> {
             }
             None => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use cairn_store::id::SegmentId;
+    use cairn_store::segment::Ack;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn save_that_reports_an_older_version_explains_a_removal_only_after_a_clock_jump() {
+        let keep_after = |jumped| {
+            let (asked, digest, segment) = (Moment::default(), Digest::of(b"state"), SegmentId(Uuid::nil()));
+            let saved = Reply::Saved { segment, version: Version(1), epoch: Epoch(4), digest, owner: None };
+            let call = Call {
+                node: "n1".parse().unwrap(),
+                request: RequestId(Uuid::nil()),
+                name: "hot/1".parse().unwrap(),
+                ask: Ask::Save { digest, replicas: 2, ack: Ack::All, keep: 2, if_version: None, epoch: None },
+                asked,
+                reply: Some((Moment { jumped, ..asked }, saved)),
+            };
+            keep_of_newer(&call, asked, &History::default(), Version(12))
+        };
+        assert_eq!(keep_after(Duration::ZERO), None);
+        assert_eq!(keep_after(Duration::from_hours(24)), Some(2));
     }
 }
