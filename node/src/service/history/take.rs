@@ -180,18 +180,23 @@ impl Take<'_> {
             renumbered: options.roll_back_to.map(|_| tip.version.next()),
         };
         let size = tip.size().unwrap_or(0);
-        let mut outdated = outdated;
+        let mut unremoved = outdated;
         let room = self.service.core.storage.room().await;
-        if let Some(segment) = outdated.take_if(|it| room < size && self.is_expendable(state, it)) {
+        if let Some(segment) = unremoved.take_if(|it| room < size && self.is_expendable(state, it)) {
             tracing::info!(%name, "removing the outdated local versions to make room for the download");
             self.remove(state, segment).await?;
-            self.await_room(size).await;
+            self.await_room(size, None).await;
         }
         let (import, version) = download(&self.histories, name, wanted, &self.meter).await?;
-        if let Some(segment) = outdated {
+        if let Some(segment) = unremoved {
             self.remove(state, segment).await?;
         }
-        self.propose(import).await.map(|()| version)
+        self.propose(import).await?;
+        // The agent's load comes next. Without room, it would delete replaced files that may have unsaved writes.
+        if outdated.is_some() && self.histories.setup.serves_one_agent() {
+            self.await_room(size, outdated).await;
+        }
+        Ok(version)
     }
 
     /// Returns whether an outdated segment may go before its successor has arrived, because its head was uploaded.
@@ -208,11 +213,19 @@ impl Take<'_> {
         self.propose(Command::Unregister { request: self.step(), segment, scope: Scope::Segment }).await
     }
 
-    /// Gives the collector time to free `bytes`. The download reports a lack that remains.
-    async fn await_room(&self, bytes: u64) {
+    /// Gives the collector time to free `bytes`, or else all space of the segment `removed`. The next write reports a
+    /// lack that remains.
+    async fn await_room(&self, bytes: u64, removed: Option<&Segment>) {
         let core = &self.service.core;
         for _ in 0..ROOM_CHECKS_MAX {
             if core.storage.room().await >= bytes {
+                return;
+            }
+            if let Some(segment) = removed
+                && core.storage.copies_before(segment.id, segment.head.next()).await.is_empty()
+                && self.histories.running(segment.id).is_none()
+                && !core.env.disk.has_released_stacks()
+            {
                 return;
             }
             core.env.clock.sleep(ROOM_CHECK_INTERVAL).await;

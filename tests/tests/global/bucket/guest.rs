@@ -159,6 +159,22 @@ fn state_without_room_for_a_second_copy_on_its_node_starts_after_a_rollback() {
 }
 
 #[test]
+fn unsaved_files_are_not_deleted_for_room_that_the_outdated_versions_are_about_to_free() {
+    let bucket = Bucket::in_directory();
+    let Some(_disk) = Mount::small(&bucket.folder("disk"), 128 * MIB) else { return };
+    let state = bucket.folder("disk/app");
+    // The disk holds three copies of the state, but not four.
+    files::random(&state, "data", 32 * MIB, 1);
+    stop(serve(&bucket, "")).expect(0);
+    fs::write(state.join("mistake"), "").unwrap();
+    stop(serve(&bucket, "")).expect(0);
+    bucket.cairn("rollback app --to URL --version 1").expect(0);
+    fs::write(state.join("unsaved"), "").unwrap();
+    stop(serve(&bucket, "")).expect(0);
+    assert!(bucket.dir().join("disk/app.replaced/unsaved").exists() && !state.join("mistake").exists());
+}
+
+#[test]
 fn excluded_log_of_a_saved_database_is_reported() {
     let bucket = Bucket::in_directory();
     let state = bucket.folder("disk/app");
