@@ -45,13 +45,18 @@ impl Spooled {
     /// Returns whether the pages move out of the mirror while `length` bytes are written, so that the disk holds them once.
     pub(crate) fn moves(self, length: u64, room: u64, is_refilled: bool) -> bool {
         match self {
-            _ if length <= MOVE_STEP_BYTES => false,
             // A refilled mirror keeps its pages while there is room, for the next attempt.
             Self::Whole => room < length || length >= MOVED_BYTES_MIN && !is_refilled,
             // The node needs the same room again. Scattered pages are slow to release, so they move only if they must.
             Self::Patch => room / 2 < length,
         }
     }
+}
+
+/// Returns the room for moving `length` bytes out of a mirror that holds `stored` bytes. A step is written before its
+/// pages are released, and the mirror may also hold pages that stay.
+pub(crate) fn room_for_move(length: u64, stored: u64) -> u64 {
+    length - stored.min(length).saturating_sub(MOVE_STEP_BYTES)
 }
 
 /// The source of a range of a version.
@@ -238,9 +243,8 @@ impl Versions {
         mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let (length, reserve) = (ranges.iter().map(|bytes| bytes.end - bytes.start).sum::<u64>(), mirror.reserve());
-        let moves = kind.moves(length, reserve.room(target)?, mirror.is_refilled());
-        let freed = if moves { mirror.stored_bytes().saturating_sub(MOVE_STEP_BYTES) } else { 0 };
-        reserve.check(target, length.saturating_sub(freed))?;
+        let moves = length > MOVE_STEP_BYTES && kind.moves(length, reserve.room(target)?, mirror.is_refilled());
+        reserve.check(target, if moves { room_for_move(length, mirror.stored_bytes()) } else { length })?;
         let (mut written, mut unchecked) = (Vec::new(), 0);
         for bytes in ranges.into_iter().flat_map(parts) {
             self.copy(mirror, std::iter::once(bytes.clone()), must_stop, &mut take)?;

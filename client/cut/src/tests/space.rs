@@ -2,7 +2,7 @@
 
 use super::takeover::distinct_pages;
 use super::*;
-use crate::version::Spooled;
+use crate::version::{Spooled, room_for_move};
 
 /// Returns a saved file of this many bytes.
 fn saved_file(bytes: u32) -> World {
@@ -51,6 +51,12 @@ fn large_version_takes_the_place_of_its_pages() {
 fn pages_of_a_patch_move_only_if_the_disk_cannot_hold_two_more_copies() {
     let moves = |room: u64| Spooled::Patch.moves(10 << 20, room << 20, false);
     assert_eq!([5, 19, 20].map(moves), [true, true, false]);
+}
+
+#[test]
+fn move_needs_room_for_one_step_even_if_the_mirror_holds_more_than_it_moves() {
+    let room = |stored: u64| room_for_move(12 << 20, stored << 20) >> 20;
+    assert_eq!([0, 10, 12, 30].map(room), [12, 10, 8, 8]);
 }
 
 #[test]
