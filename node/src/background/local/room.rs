@@ -39,25 +39,30 @@ pub(super) async fn relieve(core: &Arc<Core>, examined: &mut Examined) -> io::Re
     }
     let is_due =
         |segment: &&Arc<Segment>| state.head_of(segment.id).is_some_and(|head| is_tight(room / 2, head.size));
-    let (mut growth, mut outcome) = (0, Ok(()));
+    let mut growth = 0;
     for segment in state.segments.values().filter(is_due) {
         // A patch must not take the room that the merge counts on.
         let _turn = core.requests.names.wait(&segment.name).await;
         core.storage.space.reserve_for_merge(0);
-        outcome = outcome.and(relieve_segment(core, segment.id).await);
+        match relieve_segment(core, segment.id).await.inspect_err(|_| *examined = None) {
+            // An upload or a scrub is still reading an older version.
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                tracing::debug!(%error, "cannot make room yet; will retry");
+            }
+            Err(error) if is_harmless(&error) => tracing::warn!(%error, "failed to make room on a tight disk"),
+            relieved => relieved?,
+        }
         // The names are merged in turn, so the largest need suffices.
         growth = usage_of_head(core, segment.id).await.map_or(growth, |usage| usage.growth.max(growth));
         core.storage.space.reserve_for_merge(growth);
     }
     core.storage.space.reserve_for_merge(growth);
-    match outcome.inspect_err(|_| *examined = None) {
-        // An upload or a scrub is still reading an older version.
-        Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-            tracing::debug!(%error, "cannot make room yet; will retry");
-            Ok(())
-        }
-        outcome => outcome,
-    }
+    Ok(())
+}
+
+/// Returns whether a merge or a compaction with this error has lost nothing.
+pub(super) fn is_harmless(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::StorageFull)
 }
 
 async fn relieve_segment(core: &Arc<Core>, id: SegmentId) -> io::Result<()> {
@@ -149,7 +154,7 @@ async fn delete_removed(core: &Arc<Core>, segment: &Segment) -> io::Result<()> {
     release_files(core, segment.id).await
 }
 
-/// Removes a version and an agent's pin on it. Fails if a person has pinned it meanwhile.
+/// Removes a version and an agent's pin on it. Fails if the version is kept nevertheless.
 async fn give_up(core: &Core, Segment { id: segment, name, .. }: &Segment, version: Version) -> io::Result<()> {
     tracing::warn!(%name, %version, "giving up a local version to make room");
     let (segment, node) = (*segment, core.me());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_store::id::StackId;
 
-use super::room::{Examined, relieve};
+use super::room::{Examined, is_harmless, relieve};
 use crate::core::Core;
 use crate::env::{Disk, is_transient};
 use crate::support::repeats::routine;
@@ -44,10 +44,7 @@ pub async fn keep_stacks(core: Arc<Core>) {
 /// Alternates between removing and compacting, because each compaction soon leaves an unused stack.
 async fn pass(core: &Arc<Core>, examined: &mut Examined) -> io::Result<()> {
     let disk = &core.env.disk;
-    match relieve(core, examined).await {
-        Err(error) if is_harmless(&error) => tracing::warn!(%error, "failed to make room on a tight disk"),
-        relieved => relieved?,
-    }
+    relieve(core, examined).await?;
     // A small state that is patched without a rest is due again at once. Its new stack waits for the next pass.
     let mut due = std::iter::from_fn(|| disk.next_to_compact()).take(disk.count_to_compact());
     while !core.stop.is_set() {
@@ -72,11 +69,6 @@ async fn pass(core: &Arc<Core>, examined: &mut Examined) -> io::Result<()> {
         tracing::warn!(%stack, %error, "failed to store the checksums of a base");
     }
     Ok(())
-}
-
-/// Returns whether a compaction with this error has lost nothing.
-fn is_harmless(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::StorageFull)
 }
 
 async fn store_units(core: &Core, stack: StackId) -> io::Result<()> {
