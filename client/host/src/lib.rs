@@ -182,8 +182,7 @@ pub fn run(
             };
         };
         let notes = Notes::new(config.name.clone(), globals.output);
-        let bucket =
-            Session::start(&store, &args.bucket, &config, &state, notes).await?.starting_offline(args.start_offline);
+        let bucket = Session::start(&store, &args.bucket, args.start_offline, &config, &state, notes).await?;
         application.hooks.is_behind = Arc::clone(&bucket.is_behind);
         tokio::select! {
             ended = run_with_bucket(globals, &config, &application, (&bucket, &state), &mut signals) => ended,

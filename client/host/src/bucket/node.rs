@@ -41,6 +41,8 @@ const ALLOCATOR: [(&str, &str); 3] =
 pub enum Coupling {
     /// It works on while the store is unreachable.
     Loose,
+    /// It also starts while a directory that has served as its store is missing.
+    Offline,
     /// An agent's lease ends when the store is unreachable.
     Fenced,
     /// Each save waits for its upload, and a removal deletes the history.
@@ -73,6 +75,7 @@ impl EmbeddedNode {
         let mut command = store.command(&["embedded"])?;
         command.arg(format!("--lease-ms={}", lease.as_millis())).args(match coupling {
             Coupling::Loose => None,
+            Coupling::Offline => Some("--offline"),
             Coupling::Fenced => Some("--fenced"),
             Coupling::Mirrored => Some("--mirrored"),
         });

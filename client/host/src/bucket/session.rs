@@ -49,6 +49,7 @@ impl<'a> Session<'a> {
     pub(crate) async fn start(
         store: &Store,
         args: &ToArgs,
+        starts_offline: bool,
         config: &'a AgentConfig,
         state: &'a StatePath,
         notes: Notes,
@@ -60,7 +61,11 @@ impl<'a> Session<'a> {
             .flatten()
             .try_for_each(|path| check_outside(state, path))?;
         let standby = config.settings.standby;
-        let coupling = if standby { Coupling::Fenced } else { Coupling::Loose };
+        let coupling = match (standby, starts_offline) {
+            (true, _) => Coupling::Fenced,
+            (false, true) => Coupling::Offline,
+            (false, false) => Coupling::Loose,
+        };
         let node = EmbeddedNode::writing(
             store,
             args,
@@ -70,13 +75,9 @@ impl<'a> Session<'a> {
             coupling,
         )
         .await?;
-        let options = TakeOptions { standby, ..args.take_options(state.kind().unwrap_or(Kind::File)) };
+        let options = args.take_options(state.kind().unwrap_or(Kind::File));
+        let options = TakeOptions { standby, offline_after_release: starts_offline, ..options };
         Ok(Self { node, is_behind: Arc::default(), options, config, state, notes })
-    }
-
-    /// Applies `--start-offline`.
-    pub(crate) fn starting_offline(self, offline_after_release: bool) -> Self {
-        Self { options: TakeOptions { offline_after_release, ..self.options }, ..self }
     }
 
     /// Takes the history, runs the agent, and releases the history. The caller has the lock on the state.

@@ -232,8 +232,6 @@ fn offline_start_after_a_clean_stop_is_uploaded_later_unless_another_machine_has
     upload(&bucket, "a", &mut agent, "one");
     stop(agent).expect(0);
     let start_offline = |expected, text| {
-        rename(&bucket, "store", "away");
-        bucket.folder("store");
         let agent = resume(&bucket, "a", "--start-offline --timeout 3s", expected);
         write(&bucket, "a", text);
         agent.signal(Signal::USR1);
@@ -241,6 +239,8 @@ fn offline_start_after_a_clean_stop_is_uploaded_later_unless_another_machine_has
         rename(&bucket, "away", "store");
         agent
     };
+    rename(&bucket, "store", "away");
+    start(&bucket, "a", "").end().expect(2);
     let agent = start_offline("one", "two");
     until_says(&agent, "the uploads have resumed");
     stop(agent).expect(0);
@@ -248,6 +248,9 @@ fn offline_start_after_a_clean_stop_is_uploaded_later_unless_another_machine_has
     let other = resume(&bucket, "b", "", "two");
     write(&bucket, "b", "three");
     stop(other).expect(0);
+    // An empty mount point remains.
+    rename(&bucket, "store", "away");
+    bucket.folder("store");
     start_offline("two", "stale").end().expect(4);
     assert_eq!(load(&bucket, ""), "three");
     stop(resume(&bucket, "a", "", "three")).expect(0);

@@ -31,6 +31,9 @@ pub(crate) struct EmbeddedArgs {
     /// Acknowledge only uploaded saves, and delete the histories of removed names.
     #[arg(long, conflicts_with = "fenced")]
     pub(crate) mirrored: bool,
+    /// Start although the store is a missing directory, if the data directory already has a store.
+    #[arg(long, conflicts_with = "fenced")]
+    pub(crate) offline: bool,
     /// Refuse to create the data directory for a store that was never used.
     #[arg(long)]
     pub(crate) must_exist: bool,

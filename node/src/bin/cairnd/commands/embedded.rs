@@ -60,13 +60,19 @@ pub(crate) fn run(args: &EmbeddedArgs) -> Result<u8, Failure> {
 fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     let EmbeddedArgs { store, dir, .. } = args;
     let bound = durable::read(&dir.join(URL_FILE));
-    let url = store.url().inspect_err(|_| {
-        // The store may be a directory on a file system that is not mounted. The refusal matters more than a failure here.
-        if matches!(bound, Ok(Some(_))) {
+    match store.check_directory() {
+        // The store may be a directory on a file system that is not mounted.
+        Err(missing) if matches!(bound, Ok(Some(_))) => {
+            // The start matters more than a failure here.
             let _ = Disk::unchecked(dir).mark_outage();
+            if !args.offline {
+                return Err(missing.hint("mount its file system, or use `cairn run --start-offline`"));
+            }
         }
-    })?;
-    let (host, secrets) = store.open()?;
+        checked => checked?,
+    }
+    let url = store.url();
+    let (host, secrets) = store.open_unmounted()?;
     let flags =
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
     // The variables of this machine's own node must not apply.

@@ -14,17 +14,21 @@ use crate::args::StoreArgs;
 use crate::failure::{Failure, USAGE};
 
 impl StoreArgs {
-    /// Returns the value of `global.url`. A missing directory may be an unmounted one, so it is never created.
-    pub(crate) fn url(&self) -> Result<String, Failure> {
-        let url = Url::from_file_path(&self.url).map_or_else(|()| self.url.clone(), String::from);
-        let folder =
-            Url::parse(&url).ok().filter(|url| url.scheme() == "file").and_then(|url| url.to_file_path().ok());
+    /// Returns the value of `global.url`.
+    pub(crate) fn url(&self) -> String {
+        Url::from_file_path(&self.url).map_or_else(|()| self.url.clone(), String::from)
+    }
+
+    /// Refuses a missing directory. It may be an unmounted one, so it is never created.
+    pub(crate) fn check_directory(&self) -> Result<(), Failure> {
+        let url = Url::parse(&self.url()).ok();
+        let folder = url.filter(|url| url.scheme() == "file").and_then(|url| url.to_file_path().ok());
         match folder.filter(|folder| !folder.is_dir()) {
             Some(missing) => Err(invalid(
                 format!("there is no directory {}", missing.display()),
                 "create it, or mount its file system",
             )),
-            None => Ok(url),
+            None => Ok(()),
         }
     }
 
@@ -41,10 +45,16 @@ impl StoreArgs {
         }
     }
 
-    /// Checks the URL and the key, without a request.
+    /// Checks the URL, its directory and the key, without a request.
     pub(crate) fn open(&self) -> Result<(Arc<HistoryHost>, Secrets), Failure> {
+        self.check_directory()?;
+        self.open_unmounted()
+    }
+
+    /// Works like [`Self::open`], but accepts a missing directory.
+    pub(crate) fn open_unmounted(&self) -> Result<(Arc<HistoryHost>, Secrets), Failure> {
         let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        let objects = StoredObjects::open(&self.url()?, variables).map_err(|why| {
+        let objects = StoredObjects::open(&self.url(), variables).map_err(|why| {
             invalid(format!("cannot use the store: {why}"), "see docs/global-storage.md for the supported URLs")
         })?;
         let secrets =
