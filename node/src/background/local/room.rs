@@ -106,14 +106,8 @@ async fn merge_if_due(core: &Arc<Core>, segment: &Segment, stack: StackId, usage
 
 /// Returns the versions that may be given up. The uploader decides on one that the agent has abandoned.
 fn expendable(core: &Core, segment: &Segment) -> BTreeSet<Version> {
-    let state = core.now().state;
-    let mut versions = state.expendable_versions(segment);
-    if let Some(step) = state.applications.get(&segment.id).and_then(|application| application.fell_back)
-        && !uploader_of(core, segment.id).is_some_and(|uploader| uploader.may_give_up(step))
-    {
-        versions.remove(&step.from);
-    }
-    versions
+    let may_give_up = |step| uploader_of(core, segment.id).is_some_and(|uploader| uploader.may_give_up(step));
+    core.now().state.expendable_versions(segment, may_give_up)
 }
 
 /// Returns the newest copy that an interrupted merge has moved out of `stack`.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::application::FellBack;
 use crate::attributes::Attributes;
 use crate::id::{NodeId, SegmentId};
 use crate::level::Level;
@@ -157,16 +158,23 @@ impl State {
     }
 
     /// Returns the versions that a node with little room may give up, because their history has a later one. A person's
-    /// pin, a safety pin, a rule or an order keeps a version. The caller decides on an abandoned version.
-    pub fn expendable_versions(&self, segment: &Segment) -> BTreeSet<Version> {
+    /// pin, a safety pin, a rule or an order keeps a version. The version that a step back has abandoned stays unless
+    /// `may_give_up` allows that step.
+    pub fn expendable_versions(
+        &self,
+        segment: &Segment,
+        may_give_up: impl Fn(FellBack) -> bool,
+    ) -> BTreeSet<Version> {
+        let application = self.applications.get(&segment.id);
         let is_agent_pin = |version: &Version| {
-            let application = self.applications.get(&segment.id);
             application.is_some_and(|it| it.pins.contains(version) && !it.may_go_back_to(*version))
         };
         let pinned = segment.versions.iter().filter(|(version, record)| record.pinned && !is_agent_pin(version));
         let mut needed: BTreeSet<Version> = pinned.map(|(version, _)| *version).collect();
         needed.extend(self.safety_pins_of(segment).map(|(version, _)| version));
         needed.extend(self.steered_versions(segment));
+        let step_back = application.and_then(|application| application.fell_back);
+        needed.extend(step_back.filter(|step| !may_give_up(*step)).map(|step| step.from));
         let uploaded = self.newest_in_history(segment.id).min(segment.head);
         segment.versions.range(..uploaded).map(|(version, _)| *version).filter(|it| !needed.contains(it)).collect()
     }

@@ -119,8 +119,14 @@ impl Printer {
             "safety" => super::application::show_safety(state),
             "applications" => super::application::show(state),
             "expendable" => {
-                let expendable = state.segments.values().flat_map(|segment| state.expendable_versions(segment));
-                expendable.map(|version| format!("v{version}")).collect()
+                let list = |with_abandoned| {
+                    state.segments.values().flat_map(move |it| state.expendable_versions(it, |_| with_abandoned))
+                };
+                let show = |version| match list(false).any(|other| other == version) {
+                    true => format!("v{version}"),
+                    false => format!("v{version}, once the bucket has pinned it"),
+                };
+                list(true).map(show).collect()
             }
             "uploads" => {
                 let line = |(id, upload): (&crate::id::SegmentId, &Upload)| match *upload {
