@@ -12,8 +12,9 @@ const MARGIN_BYTES_MIN: u64 = 16 << 20;
 const EXCESS_DIVISOR: u64 = 3;
 /// The excess must also be more than the records of a new stack take, in bytes.
 const EXCESS_BYTES_MIN: u64 = 256 << 10;
-/// The older versions that move to a new stack take at most this fraction of the newest.
-const CARRIED_DIVISOR: u64 = 8;
+/// The older versions that move to a new stack take at most this fraction of the newest. That leaves the stack half of
+/// the patches after which it is compacted again.
+const CARRIED_DIVISOR: u64 = 4;
 
 /// Returns the number of bytes that stay free for a running program, on a file system of `total` bytes.
 pub fn program_reserve(total: u64) -> u64 {
@@ -43,6 +44,11 @@ pub fn carried_by_merge(excess: u64, room: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compaction_carries_up_to_a_quarter_and_half_of_the_spare_room() {
+        assert_eq!([900, 1200, 1500, 9000].map(|room| carried_by_compaction(1000, room)), [0, 100, 250, 250]);
+    }
 
     #[test]
     fn stack_is_merged_while_its_base_can_still_grow() {
