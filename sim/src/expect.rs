@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use cairn_store::digest::Digest;
-use cairn_store::id::{RequestId, SegmentId};
+use cairn_store::id::SegmentId;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
 use cairn_store::segment::Version;
 
-use crate::history::{Ask, Call, History, Moment, Reply};
+use crate::history::{Ask, Call, FirstAsked, History, Moment, Reply};
 
 /// A version that was acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Expected {
         let evidence = Evidence { calls, history, first_asked: history.first_asked() };
         let saves: Vec<Saved<'_>> = calls.iter().filter_map(|call| Saved::of(call)).collect();
         // The newest registration is that of the save that started last.
-        let Some(newest) = saves.iter().max_by_key(|saved| evidence.asked(saved.call)) else {
+        let Some(newest) = saves.iter().max_by_key(|saved| evidence.first_asked.of(saved.call)) else {
             return Self::default();
         };
         let mut versions = BTreeMap::new();
@@ -73,7 +73,7 @@ impl Expected {
             versions.entry(saved.version).or_insert(Acknowledged { digest, owner, needed: saved.needed, deletion });
         }
         // A removal that completed before that save started can only have ended an earlier registration.
-        let last = evidence.asked(newest.call);
+        let last = evidence.first_asked.of(newest.call);
         let removable = evidence.may_have(last, |ask| *ask == Ask::Remove { version: None });
         Self { segment: Some(newest.segment), versions, removable }
     }
@@ -135,15 +135,10 @@ impl<'a> Saved<'a> {
 struct Evidence<'a> {
     calls: &'a [&'a Call],
     history: &'a History,
-    first_asked: BTreeMap<RequestId, Moment>,
+    first_asked: FirstAsked,
 }
 
 impl Evidence<'_> {
-    /// Returns when the call's request was first sent.
-    fn asked(&self, call: &Call) -> Moment {
-        self.first_asked.get(&call.request).copied().unwrap_or(call.asked)
-    }
-
     /// Returns the moment by which a call had certainly taken effect. `None` if it still may, or if a retry came
     /// after the reply was forgotten and may have taken effect again.
     fn over(&self, call: &Call) -> Option<Moment> {
@@ -163,12 +158,12 @@ impl Evidence<'_> {
 
     /// Whether a call may have changed the state, regardless of its final reply.
     fn may_have_happened(&self, call: &Call) -> bool {
-        call.result().may_have_happened() || call.is_late(self.asked(call))
+        call.result().may_have_happened() || call.is_late(self.first_asked.of(call))
     }
 
     fn deletion(&self, saved: &Saved<'_>) -> Deletion {
         let version = saved.version;
-        if self.may_have(self.asked(saved.call), |ask| *ask == Ask::Remove { version: Some(version) }) {
+        if self.may_have(self.first_asked.of(saved.call), |ask| *ask == Ask::Remove { version: Some(version) }) {
             Deletion::ByHand
         } else if self.is_pinned(saved) {
             Deletion::Never
@@ -189,9 +184,9 @@ impl Evidence<'_> {
         let since = saved.call.reply.as_ref().map_or(saved.call.asked, |(at, _)| *at);
         let is_unpin = |ask: &Ask| matches!(ask, Ask::Unpin { version: one } if one.is_none_or(|it| it == version));
         let mut pins = self.calls.iter().filter(|call| {
-            call.ask == Ask::Pin { version } && *call.result() == Reply::Done && self.asked(call) >= since
+            call.ask == Ask::Pin { version } && *call.result() == Reply::Done && self.first_asked.of(call) >= since
         });
-        pins.any(|pin| !self.may_have(self.asked(pin), is_unpin))
+        pins.any(|pin| !self.may_have(self.first_asked.of(pin), is_unpin))
     }
 }
 
@@ -200,6 +195,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use cairn_store::id::RequestId;
     use cairn_store::segment::{Ack, Epoch};
     use uuid::Uuid;
 

@@ -255,11 +255,21 @@ impl History {
     }
 
     /// Returns when each request was first sent. It cannot have taken effect earlier.
-    pub fn first_asked(&self) -> BTreeMap<RequestId, Moment> {
+    pub fn first_asked(&self) -> FirstAsked {
         let mut first = BTreeMap::new();
         for call in &self.calls {
             first.entry(call.request).or_insert(call.asked);
         }
-        first
+        FirstAsked(first)
+    }
+}
+
+/// The moment at which each request of a history was first sent.
+pub struct FirstAsked(BTreeMap<RequestId, Moment>);
+
+impl FirstAsked {
+    /// Returns the moment of the first attempt of the request that `call` sends.
+    pub fn of(&self, call: &Call) -> Moment {
+        self.0.get(&call.request).copied().unwrap_or(call.asked)
     }
 }

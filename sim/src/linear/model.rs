@@ -282,7 +282,7 @@ fn modelled(calls: &[&Call], history: &History) -> Option<Vec<Modelled>> {
             let taken = Some((*at, Ret::Taken { epoch: *epoch }));
             load = std::mem::replace(&mut end, taken);
         }
-        let begin = first_asked.get(&call.request).copied().unwrap_or(call.asked);
+        let begin = first_asked.of(call);
         // A clock jump can expire replies during a call, so the call's own retries may have executed it twice.
         if let Some((at, _)) = &call.reply
             && !begin.is_remembered_at(*at)

@@ -16,7 +16,7 @@ use cairn_store::node::NodeName;
 use cairn_store::segment::{Epoch, Version};
 
 use crate::chronicle::Chronicle;
-use crate::history::{Ask, Call, History, Moment, Reply, machine_of};
+use crate::history::{Ask, Call, FirstAsked, History, Moment, Reply, machine_of};
 
 /// The state of a name after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,16 +106,15 @@ pub fn violations(history: &History, chronicle: &Chronicle) -> Vec<String> {
     for name in names.into_iter().filter(|name| !history.of_agents.contains(*name)) {
         let timeline = Timeline::of(events.remove(name).unwrap_or_default(), chronicle);
         let calls = calls.get(name).map(Vec::as_slice).unwrap_or_default();
-        let first = |call: &Call| first_asked.get(&call.request).copied().unwrap_or(call.asked);
         // A request also counts as done if a retry may have succeeded after an earlier refusal was forgotten.
         let is_done = |call: &&&Call| {
             let answer = call.result();
-            answer.is_success() || (answer.may_have_happened() && call.is_late(first(call)))
+            answer.is_success() || (answer.may_have_happened() && call.is_late(first_asked.of(call)))
         };
         let done: BTreeSet<_> = calls.iter().filter(is_done).map(|call| call.request).collect();
         for call in calls {
             let Some((to, reply)) = &call.reply else { continue };
-            let from = first(call);
+            let from = first_asked.of(call);
             let explained = match (&call.ask, reply) {
                 // A refused save must not be committed, unless another attempt succeeded, or so much log time has
                 // passed that the first attempt is forgotten.
@@ -245,14 +244,14 @@ fn unexplained(
     name: &Name,
     timeline: &Timeline<'_>,
     calls: &[&Call],
-    first_asked: &BTreeMap<RequestId, Moment>,
+    first_asked: &FirstAsked,
     history: &History,
     chronicle: &Chronicle,
 ) -> Vec<String> {
     let mut wrong = Vec::new();
-    let first = |call: &Call| first_asked.get(&call.request).copied().unwrap_or(call.asked);
     let possible = |call: &&&Call, event: &Event| {
-        first_result(call, first(call), history).may_have_happened() && first(call).revision < event.revision
+        first_result(call, first_asked.of(call), history).may_have_happened()
+            && first_asked.of(call).revision < event.revision
     };
     let mut takeovers = Takeovers::of(calls);
     for event in &timeline.events {
@@ -284,7 +283,7 @@ fn unexplained(
                 // The same entry may commit the next version.
                 let head = before.map_or(Version::NONE, |state| state.head).next();
                 let lowered = calls.iter().filter_map(|call| history.lowered_by(call));
-                let saved = asked.filter_map(|call| keep_of_newer(call, first(call), history, version));
+                let saved = asked.filter_map(|call| keep_of_newer(call, first_asked.of(call), history, version));
                 let is_surplus = saved.chain(lowered).any(|keep| version.0 + u64::from(keep) <= head.0);
                 by_hand || ((!pinned || unpinned) && is_surplus)
             }
