@@ -143,8 +143,8 @@ impl Writer<'_> {
         if is_damage {
             machine.damage(copy);
         }
-        // This change is beside the flipped byte.
-        self.write(100, SIZE / 3, cluster.rng.below(2) == 0).await?;
+        // This change is beside the flipped byte. It spares the first page, because a replaced unit is not read.
+        self.write(PAGE_BYTES + 100, SIZE / 3, cluster.rng.below(2) == 0).await?;
         self.change().await?;
         machine.disk.set_capacity(capacity);
         if !is_damage {

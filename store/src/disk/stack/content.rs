@@ -205,6 +205,16 @@ impl ReadAt for PatchedCopy {
         Holes::joined(holes)
     }
 
+    fn prefetch(&self, bytes: Range<u64>) {
+        for (bytes, source) in self.layout.extents(bytes) {
+            match source {
+                Source::Base => self.base.prefetch(bytes),
+                Source::Hole => {}
+                Source::Patches(offset) => self.patches.prefetch(offset..offset + (bytes.end - bytes.start)),
+            }
+        }
+    }
+
     fn forget_cached(&self) {
         self.base.forget_cached();
         self.patches.forget_cached();

@@ -3,6 +3,7 @@
 mod base_units;
 mod merge;
 mod notes;
+mod reads;
 
 use std::fs::{self, File, Permissions};
 use std::io::Write;

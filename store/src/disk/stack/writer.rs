@@ -25,6 +25,9 @@ use crate::disk::{Appender, ReadAt};
 use crate::patch::{Edit, PAGE_BYTES, Patch};
 use crate::plan::patch::needs_compaction;
 
+/// A batch of requests for old bytes ends after the block in which it reaches this number of units (16 MiB).
+const PREFETCH_UNITS: usize = 1024;
+
 /// A patch that is being appended. Dropping it leaves only unused space.
 pub struct PatchWriter {
     permit: WritePermit,
@@ -35,7 +38,9 @@ pub struct PatchWriter {
     base_units: Option<Box<dyn ReadAt>>,
     /// The next block that the patch changes.
     next: Option<u64>,
-    /// Data that has arrived for that block.
+    /// The first block whose old bytes have not been requested from the disk.
+    prefetched_until: u64,
+    /// Data that has arrived for the next block.
     data: Vec<u8>,
     runs: Vec<PageRun>,
     checksums: Vec<(u32, Checksum)>,
@@ -84,6 +89,9 @@ impl PatchWriter {
     /// `InvalidData` if the parent is damaged, `InvalidInput` if the data is too long, or a failed write.
     pub fn append(&mut self, mut data: &[u8]) -> io::Result<()> {
         while let Some(index) = self.next {
+            if index >= self.prefetched_until {
+                self.prefetched_until = self.prefetch_from(index);
+            }
             let edits = self.patch.within(self.bytes_of(index)).filter(|edit| !edit.is_hole);
             let needed = usize::try_from(edits.map(|edit| edit.length()).sum::<u64>()).unwrap_or(usize::MAX);
             let taken = (needed - self.data.len()).min(data.len());
@@ -143,6 +151,22 @@ impl PatchWriter {
         edited.into_iter().chain(resized).min()
     }
 
+    /// Requests a batch of kept units, starting at the block `first`. Scattered units would otherwise be read from the
+    /// disk one after another. Returns the block after the batch, or `u64::MAX` if no changed block is left.
+    fn prefetch_from(&self, first: u64) -> u64 {
+        let mut count = 0;
+        for index in std::iter::successors(Some(first), |index| self.changed_from(index + 1)) {
+            if count >= PREFETCH_UNITS {
+                return index;
+            }
+            let changed = self.changed_units(index, &self.changed_pages(&self.bytes_of(index)));
+            let kept = self.kept_units(index, &changed);
+            kept.iter().for_each(|unit| self.parent.prefetch(bytes_of_unit(index, *unit, self.parent.size())));
+            count += kept.len().max(1);
+        }
+        u64::MAX
+    }
+
     /// Applies the edits of one block, records its checksum and appends its changed pages.
     fn rewrite(&mut self, index: u64) -> io::Result<()> {
         let bytes = self.bytes_of(index);
@@ -198,6 +222,25 @@ impl PatchWriter {
         self.patch.within(bytes.clone()).map(|edit| edit.length()).sum::<u64>() == bytes.end - bytes.start
     }
 
+    /// Returns the units of a block that get a new checksum.
+    fn changed_units(&self, index: u64, pages: &[PageChange]) -> Vec<usize> {
+        let (before, after) = (block_len(self.parent.size(), index), block_len(self.patch.size(), index));
+        let shortened = (1..before).contains(&after).then(|| (after - 1) / UNIT_BYTES);
+        let is_changed = |(unit, pages): &(usize, &[PageChange])| {
+            shortened == Some(*unit) || pages.iter().any(|change| *change != PageChange::None)
+        };
+        pages.chunks(pages.len() / UNITS).enumerate().filter(is_changed).map(|(unit, _)| unit).collect()
+    }
+
+    /// Returns those of the `changed` units in which some of the parent's bytes stay.
+    fn kept_units(&self, index: u64, changed: &[usize]) -> Vec<usize> {
+        let is_kept = |unit: &usize| {
+            let shared = bytes_of_unit(index, *unit, self.parent.size().min(self.patch.size()));
+            !shared.is_empty() && !self.replaces(shared)
+        };
+        changed.iter().copied().filter(is_kept).collect()
+    }
+
     /// Rewrites a block that has at most one unit before or after the patch.
     fn rewrite_whole(&self, index: u64, block: &mut [u8]) -> io::Result<Checksum> {
         let (bytes, size) = (self.bytes_of(index), self.patch.size());
@@ -210,16 +253,15 @@ impl PatchWriter {
         Ok(hash_block(index, block, block_count(size) == 1))
     }
 
-    /// Rewrites any other block. If the checksums of its units are known, reads and hashes only the units that change.
+    /// Rewrites any other block. If the checksums of its units are known, reads only the kept ones, and hashes only
+    /// the changed ones.
     fn rewrite_units(&mut self, index: u64, pages: &[PageChange], block: &mut [u8]) -> io::Result<Checksum> {
         let (before, after) = (block_len(self.parent.size(), index), block_len(self.patch.size(), index));
-        let is_changed = |(_, pages): &(usize, &[PageChange])| pages.iter().any(|change| *change != PageChange::None);
-        let changed = pages.chunks(pages.len() / UNITS).enumerate().filter(is_changed).map(|(unit, _)| unit);
-        let shortened = (after < before).then_some((after - 1) / UNIT_BYTES);
-        let changed: Vec<usize> = changed.chain(shortened).collect();
+        let changed = self.changed_units(index, pages);
+        let kept = self.kept_units(index, &changed);
         let old = match self.replaces(self.bytes_of(index)) {
             true => None,
-            false => Some(self.read_units(index, &changed, block.get_mut(..before).unwrap_or_default())?),
+            false => Some(self.read_units(index, &kept, block.get_mut(..before).unwrap_or_default())?),
         };
         let block = self.apply_edits(index, block)?;
         let units = match old {
@@ -271,6 +313,12 @@ impl PatchWriter {
     }
 }
 
+/// Returns the bytes of a block's unit in a version of `size` bytes. The range is empty if the version ends earlier.
+fn bytes_of_unit(index: u64, unit: usize, size: u64) -> Range<u64> {
+    let start = index * BLOCK_BYTES as u64 + (unit * UNIT_BYTES) as u64;
+    start..size.min(start + UNIT_BYTES as u64)
+}
+
 /// Returns whether the stack with this file of patches and this newest version needs a new base.
 fn is_due(permit: &WritePermit, file: &PatchFile, newest: &PatchedCopy) -> bool {
     needs_compaction(file.length, newest.layout.depth, newest.base.size(), newest.size())
@@ -316,8 +364,18 @@ impl Unpublished {
     pub fn patch(self, patch: Patch) -> PatchWriter {
         let Self { permit, file, content: parent } = self;
         let (data, runs, checksums) = Default::default();
-        let mut writer =
-            PatchWriter { permit, parent, patch, file, base_units: None, next: None, data, runs, checksums };
+        let mut writer = PatchWriter {
+            permit,
+            parent,
+            patch,
+            file,
+            base_units: None,
+            next: None,
+            prefetched_until: 0,
+            data,
+            runs,
+            checksums,
+        };
         writer.next = writer.changed_from(0);
         writer
     }
