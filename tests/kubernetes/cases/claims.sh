@@ -68,6 +68,21 @@ case_mount_options_of_a_class() {
     quietly matches noexec.*noatime in_app app 'grep " /data " /proc/mounts'
 }
 
+case_excluded_entries_stay_on_their_host() {
+    use_chart
+    start_app app 1 'every: 1s, exclude: cache/'
+    quietly in_app app 'mkdir -p /data/cache && touch /data/cache/entry'
+    write_note app saved
+    await_save app
+    stop_app app
+    schedule_only_on 1
+    app app app
+    expect "the cache on host-1" "$(in_app app 'find /data -name entry | wc -l')" 1
+    move_app app 2
+    expect_note app saved
+    expect "the cache on host-2" "$(in_app app 'find /data -name entry | wc -l')" 0
+}
+
 case_pin_outlives_its_namespace() {
     local name volume
     use_chart
