@@ -9,6 +9,7 @@
 //! <dir>/seed                            the member through which the node joined, until it knows others
 //! <dir>/history-restarts                the newest version of each name when a restart ended its history's writer
 //! <dir>/history-outage                  marks a node that could not reach global storage to take a history
+//! <dir>/history-uploads                 the salts and the finished parts of its unfinished uploads to histories
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node
 //! <dir>/segments/00…ff/<copy-id>.seg    the plain bytes of a copy, with the holes of the saved file

@@ -68,6 +68,8 @@ impl Level {
     pub const BRANCHES: Self = Self(6);
     /// The level from which a name without a version waits for the files for which it was registered.
     pub const FIRST_FILES: Self = Self(6);
+    /// The level from which retention keeps the version of an unfinished upload to a history.
+    pub const RESUMED_UPLOADS: Self = Self(6);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self(6);
 

@@ -112,6 +112,7 @@ fn takes_space(command: &Command) -> bool {
         | Command::FirstTree { .. }
         | Command::Reattach { .. }
         | Command::Uploading { .. }
+        | Command::EndUpload { .. }
         | Command::Import { .. }
         | Command::Deposited { .. }
         | Command::Refile { .. }

@@ -104,6 +104,7 @@ fn is_housekeeping(command: &Command) -> bool {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }
+        | Command::EndUpload { .. }
         | Command::MoveCursor { .. }
         | Command::Safety(_)
         | Command::Deposited { .. }

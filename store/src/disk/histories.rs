@@ -1,25 +1,33 @@
 //! The files in which a node remembers its earlier runs for the histories in global storage (R26).
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::layout::{Disk, at};
 
-/// Maximum size of the record of restarts, in bytes. A name needs about 80.
-const RESTARTS_BYTES_MAX: u64 = 128 << 20;
+/// Maximum size of a record, in bytes. A name's restart needs about 80, and so does a part of an upload.
+const RECORD_BYTES_MAX: u64 = 128 << 20;
 
 impl Disk {
     /// Returns the record of the writers that a restart has ended, or `None` if there is none.
     pub fn read_restarts(&self) -> io::Result<Option<Vec<u8>>> {
-        match self.files.read(&self.restarts(), RESTARTS_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(at(&self.restarts())),
-        }
+        self.read_record(&self.restarts())
     }
 
     /// Replaces that record atomically and durably.
     pub fn write_restarts(&self, bytes: &[u8]) -> io::Result<()> {
         self.replace(&self.restarts(), &self.restarts().with_extension("tmp"), |file| file.append(bytes))
+    }
+
+    /// Returns the record of the unfinished uploads, or `None` if there is none.
+    pub fn read_history_uploads(&self) -> io::Result<Option<Vec<u8>>> {
+        self.read_record(&self.history_uploads())
+    }
+
+    /// Replaces that record atomically and durably.
+    pub fn write_history_uploads(&self, bytes: &[u8]) -> io::Result<()> {
+        let path = self.history_uploads();
+        self.replace(&path, &path.with_extension("tmp"), |file| file.append(bytes))
     }
 
     /// Returns whether an outage of global storage is recorded.
@@ -35,6 +43,17 @@ impl Disk {
     /// Removes the record of an outage. A crash may bring it back.
     pub fn remove_outage_mark(&self) -> io::Result<()> {
         self.remove(&self.outage_mark()).map(drop)
+    }
+
+    fn read_record(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        match self.files.read(path, RECORD_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read.map(Some).map_err(at(path)),
+        }
+    }
+
+    fn history_uploads(&self) -> PathBuf {
+        self.dir().join("history-uploads")
     }
 
     fn restarts(&self) -> PathBuf {

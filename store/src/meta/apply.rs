@@ -162,6 +162,7 @@ impl State {
             Command::Uploading { segment, version, node, is_renewal } => {
                 self.uploading(*segment, *version, *node, *is_renewal)
             }
+            Command::EndUpload { segment } => self.forget_upload(*segment),
         }
     }
 }

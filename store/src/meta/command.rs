@@ -469,4 +469,9 @@ pub enum Command {
     },
     /// Sets or ends a safety pin. Since level 6.
     Safety(SafetyCommand),
+    /// Ends the record of [`Command::Uploading`], for an upload to a history. Since level 6.
+    EndUpload {
+        /// The segment.
+        segment: SegmentId,
+    },
 }

@@ -192,6 +192,7 @@ fn need<'a>(state: &State, command: &'a Command) -> Need<'a> {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }
+        | Command::EndUpload { .. }
         | Command::MoveCursor { .. }
         | Command::Safety(_)
         | Command::Deposited { .. }

@@ -55,6 +55,7 @@ pub(crate) fn of(command: &Command) -> Option<Request> {
         | Command::Reach { .. }
         | Command::Measured { .. }
         | Command::Uploading { .. }
+        | Command::EndUpload { .. }
         | Command::Import { .. }
         | Command::MoveCursor { .. }
         | Command::Deposited { .. }

@@ -24,6 +24,12 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Deletes the record of a segment's upload, and releases its version.
+    pub(super) fn forget_upload(&mut self, id: SegmentId) -> Reply {
+        self.uploads.remove(&id);
+        self.retain_better(id)
+    }
+
     /// Starts the segment's rest, if the upload of this version was recorded.
     pub(super) fn end_upload(&mut self, id: SegmentId, uploaded: Version) {
         if let Some(Upload::Running { version, since, .. }) = self.upload_of(id)

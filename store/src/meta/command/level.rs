@@ -16,6 +16,7 @@ impl Command {
             Self::Steer(_) => Level::STEERING,
             Self::Measured { .. } | Self::Uploading { .. } => Level::PATCHES,
             Self::Safety(_) => Level::SAFETY_PINS,
+            Self::EndUpload { .. } => Level::RESUMED_UPLOADS,
             Self::Report { report, .. } => report.level(),
             Self::FirstTree { .. } => Level::APPLICATIONS,
             Self::Unregister { scope: Scope::IfNewest(_), .. } => Level::CONDITIONAL_REMOVAL,

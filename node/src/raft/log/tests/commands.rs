@@ -442,5 +442,6 @@ fn number(command: &Command) -> usize {
         Command::Import { .. } => 46,
         Command::MoveCursor { .. } => 47,
         Command::Safety(_) => 48,
+        Command::EndUpload { .. } => 49,
     }
 }

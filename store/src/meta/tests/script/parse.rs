@@ -171,6 +171,7 @@ pub(super) fn command(
             node: ids::node(words.id("node", 'n')),
             is_renewal: words.or("renewal", "no") == "yes",
         },
+        "end-upload" => Command::EndUpload { segment: ids::segment(words.id("segment", 'S')) },
         "deposited" => Command::Deposited {
             segment: ids::segment(words.id("segment", 'S')),
             version: version(words.get("version")),
