@@ -279,7 +279,12 @@ impl Config {
                 "check the variables AWS_…, AZURE_… and GOOGLE_…",
             )
         });
-        Ok(Some(Arc::new(opened?)))
+        let opened = opened?;
+        // Without histories, each background upload paces itself, and the others are unlimited.
+        if self.history.is_some() {
+            opened.limit_rate(self.limits.archive_rate);
+        }
+        Ok(Some(Arc::new(opened)))
     }
 
     /// Returns the settings for starting the node, without those that need its object store.

@@ -36,7 +36,7 @@ use tokio::sync::oneshot;
 pub use cairn_store::disk::{Disk, ReadAt, SegmentWriter};
 
 pub use crate::env::catalogue::Catalogue;
-pub use objects::{Listed, ObjectError, Objects, PART_BYTES, Tag, Upload};
+pub use objects::{Checkpoint, Listed, ObjectError, Objects, PART_BYTES, Tag, Upload};
 pub use pace::Pace;
 pub use seeded::seeded;
 
@@ -201,6 +201,13 @@ pub trait Clock: Send + Sync {
 pub trait Rng: Send + Sync {
     /// Returns 64 random bits.
     fn next(&self) -> u64;
+
+    /// Returns bytes that no copy of this process's memory can repeat.
+    fn salt(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        bytes.as_chunks_mut().0.fill_with(|| self.next().to_le_bytes());
+        bytes
+    }
 }
 
 /// An executor of tasks and blocking work.

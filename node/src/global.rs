@@ -46,7 +46,7 @@ const TRANSFERS_MAX: usize = 4;
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of upload attempts that are remembered.
 const ATTEMPTS_MAX: usize = 1024;
-/// Time-out of one request to the object store, including its internal retries.
+/// Time without progress after which a request to the object store fails, including its internal retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Reason why an operation on global storage failed.
@@ -193,6 +193,11 @@ impl GlobalStorage {
     /// Returns the configured object store. `None` if this node has none.
     pub fn objects(&self) -> Option<Arc<dyn Objects>> {
         self.objects.clone()
+    }
+
+    /// Returns whether this node uploads plain objects.
+    pub(crate) fn has_objects(&self) -> bool {
+        self.limits.layout.has_objects()
     }
 
     /// Returns the result of the last check.
@@ -435,12 +440,20 @@ pub(crate) async fn is_missing(global: &GlobalStorage, objects: &dyn Objects, ti
         && is_there(global, objects, tier).await
 }
 
+/// Awaits requests to the object store. Returns `None` after `limit` without progress.
+pub(crate) async fn unless_stalled<T>(env: &Env, limit: Duration, requests: impl Future<Output = T>) -> Option<T> {
+    match &env.objects {
+        Some(objects) => objects.unless_stalled(&*env.clock, limit, requests).await,
+        None => env.timeout(limit, requests).await,
+    }
+}
+
 /// Awaits a request to the object store, with a time-out.
 pub(crate) async fn call<T>(
     env: &Env,
     asked: impl Future<Output = Result<T, ObjectError>>,
 ) -> Result<T, GlobalError> {
-    env.timeout(CALL_TIMEOUT, asked).await.ok_or(GlobalError::Silent)?.map_err(GlobalError::Store)
+    unless_stalled(env, CALL_TIMEOUT, asked).await.ok_or(GlobalError::Silent)?.map_err(GlobalError::Store)
 }
 
 impl GlobalError {

@@ -61,7 +61,11 @@ pub const KEYS: &[ConfigKey] = &[
     key("global.every", Some("10s"), "the shortest time between two uploads to a history"),
     key("global.retain_within", Some(""), "the age up to which a history keeps each version; 24h for a new one"),
     key("global.retain_daily", Some(""), "the number of days of which a history keeps one version; 7 for a new one"),
-    key("global.rate", Some("64MiB"), "the maximum rate of background uploads, in bytes per second"),
+    key(
+        "global.rate",
+        Some("64MiB"),
+        "the maximum rate of uploads, in bytes per second; without histories, only of those in the background",
+    ),
     key("global.transfers", Some("2"), "the maximum number of concurrent background uploads"),
     key("global.stop_timeout", Some("15s"), "the longest time for which a stopping node continues its uploads"),
     key("global.sweep_every", Some("1h"), "the interval between scans for unreferenced objects"),

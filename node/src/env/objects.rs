@@ -1,10 +1,14 @@
 //! The interface to the object store behind global storage.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use serde::{Deserialize, Serialize};
+
+use super::Clock;
 
 pub use cairn_node_history::host::{Listed, Tag};
 
@@ -15,7 +19,7 @@ pub const PART_BYTES: usize = 8 << 20;
 /// A prefix of an object store. Keys are defined in [`cairn_store::archive::key`].
 ///
 /// A write counts only when its call has returned, and is durable from then on. Calls are bounded only by the store's
-/// own time-outs, so callers must apply their own.
+/// own time-outs, so callers must apply [their own](Objects::unless_stalled).
 #[async_trait]
 pub trait Objects: Send + Sync {
     /// Returns the store's address for display, without secrets.
@@ -24,6 +28,11 @@ pub trait Objects: Send + Sync {
     /// Whether every upload so far has been verified against a checksum. If not, uploads are read back. Any upload can
     /// change the result to `false`, so call this after the upload.
     fn compares(&self) -> bool;
+
+    /// Returns the time since the bytes of any large request have moved, if the store can observe that.
+    fn idle_for(&self) -> Duration {
+        Duration::MAX
+    }
 
     /// Creates a small object. Returns `false` if it already exists; it is never overwritten.
     async fn create(&self, key: &str, bytes: Bytes) -> Result<bool, ObjectError>;
@@ -38,6 +47,11 @@ pub trait Objects: Send + Sync {
     /// Starts or resumes the upload of an object of `size` bytes. The finished upload atomically replaces any
     /// existing object.
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError>;
+
+    /// Continues an upload after its [checkpoint](Upload::checkpoint), which an earlier process may have taken.
+    async fn resume(&self, _key: &str, _size: u64, _from: Checkpoint) -> Result<Box<dyn Upload>, ObjectError> {
+        Err(ObjectError::Discarded("this store cannot continue an upload".into()))
+    }
 
     /// Returns the size of an object, in bytes.
     async fn size(&self, key: &str) -> Result<u64, ObjectError>;
@@ -65,6 +79,35 @@ pub trait Objects: Send + Sync {
     }
 }
 
+impl dyn Objects {
+    /// Awaits requests to this store. Returns `None` once they have taken `limit`, and no bytes have moved for as long.
+    pub async fn unless_stalled<T>(
+        &self,
+        clock: &dyn Clock,
+        limit: Duration,
+        requests: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut requests = std::pin::pin!(requests);
+        let mut rest = limit;
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut requests => return Some(done),
+                () = clock.sleep(rest) => rest = limit.checked_sub(self.idle_for()).filter(|rest| !rest.is_zero())?,
+            }
+        }
+    }
+}
+
+/// The store's names for an unfinished upload, and for its first parts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The id of the upload.
+    pub id: String,
+    /// The ids of the parts before the first one that has not arrived.
+    pub parts: Vec<String>,
+}
+
 /// An upload in progress. Dropping it creates no object, but a later upload with the same key and size may resume it.
 #[async_trait]
 pub trait Upload: Send {
@@ -83,6 +126,16 @@ pub trait Upload: Send {
     /// Adds a part. The part may still be in flight when this returns.
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError>;
 
+    /// Waits for one of the parts in flight. Returns `false` if there was none.
+    async fn settle(&mut self) -> Result<bool, ObjectError> {
+        Ok(false)
+    }
+
+    /// Returns the parts that the store has. `None` if it keeps no parts for a later process.
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        None
+    }
+
     /// Waits for all parts and completes the object, which must have exactly the announced size.
     async fn finish(self: Box<Self>) -> Result<(), ObjectError>;
 }
@@ -96,6 +149,9 @@ pub enum ObjectError {
     /// The store denies this node access.
     #[error("the store refuses access: {0}")]
     Denied(String),
+    /// An unfinished upload can never be completed, and has to start over.
+    #[error("{0}")]
+    Discarded(String),
     /// The store is unreachable, throttled, failing, full or missing.
     #[error("{0}")]
     Failed(String),

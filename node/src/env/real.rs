@@ -70,6 +70,12 @@ impl Rng for SystemRng {
         // Fall back to the standard library's random hash keys if the kernel lacks `getrandom`.
         batch.pop().unwrap_or_else(|| RandomState::new().hash_one(Instant::now()))
     }
+
+    /// Bypasses the batch, which a virtual machine shares with its clones.
+    #[expect(clippy::expect_used, reason = "a predictable salt would break the encryption")]
+    fn salt(&self) -> [u8; 32] {
+        ring::rand::generate(&ring::rand::SystemRandom::new()).expect("the kernel provides random bytes").expose()
+    }
 }
 
 /// Tokio's tasks, and its pool of blocking threads.

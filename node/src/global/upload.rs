@@ -14,7 +14,7 @@ use cairn_store::disk::{OpenCopy, Toc};
 use cairn_store::id::CopyId;
 use futures::future::BoxFuture;
 
-use super::{GlobalError, GlobalStorage, call, is_there};
+use super::{GlobalError, GlobalStorage, call, is_there, unless_stalled};
 use crate::env::{ObjectError, Objects, PART_BYTES, Pace, PayloadLimits, ReadAt};
 use crate::storage::verify::verify;
 use crate::support::jobs::Meter;
@@ -74,7 +74,8 @@ pub fn deposit<'a>(
     Box::pin(async move {
         for _ in 1..TRIES {
             match deposit_once(global, copy, limits, meter).await {
-                Err(GlobalError::Silent | GlobalError::Store(ObjectError::Failed(_))) => {}
+                Err(GlobalError::Silent | GlobalError::Store(ObjectError::Failed(_) | ObjectError::Discarded(_))) => {
+                }
                 done => return done,
             }
         }
@@ -182,7 +183,7 @@ impl Uploader<'_> {
         self.within(rest, async { upload.finish().await.map_err(GlobalError::Store) }).await
     }
 
-    /// Awaits `step` with a time-out that allows for `bytes` at the minimum rate.
+    /// Awaits `step` with a time-out that allows for `bytes` at the minimum rate, since a directory shows no progress.
     async fn within<T>(
         &self,
         bytes: usize,
@@ -191,7 +192,7 @@ impl Uploader<'_> {
         let PayloadLimits { idle, rate_min, .. } = self.limits;
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let most = idle.saturating_add(Duration::from_secs(bytes / rate_min.max(1)));
-        let done = self.global.env.timeout(most, self.meter.while_ticking(&self.global.env, step)).await;
+        let done = unless_stalled(&self.global.env, most, self.meter.while_ticking(&self.global.env, step)).await;
         done.ok_or(GlobalError::Silent)?
     }
 }

@@ -1,6 +1,7 @@
 //! Object stores through the `object_store` crate: S3, Google Cloud Storage, Azure, and directories.
 //!
 //! - `options`: the URL and the environment variables;
+//! - `http`, `line`: the time-outs, the rate and the concurrency of requests;
 //! - `bucket`: writes over HTTP, and their verification;
 //! - `directory`, `threads`: a store in a directory, and the threads that access it;
 //! - `draft`, `conditional`: its temporary files, and its conditional writes;
@@ -12,12 +13,15 @@ mod conditional;
 mod directory;
 mod draft;
 mod error;
+mod http;
+mod line;
 mod options;
 mod threads;
 mod upload;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,10 +31,12 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::env::{Listed, ObjectError, Objects, Tag, Upload};
+use crate::env::{Checkpoint, Listed, ObjectError, Objects, Tag, Upload};
 use bucket::Bucket;
 use directory::Directory;
 use error::{describe, failed, is_refusal, not_written};
+use http::Connector;
+use line::Line;
 use options::{Builder, Options};
 use upload::Broken;
 
@@ -40,6 +46,7 @@ pub struct StoredObjects {
     prefix: Path,
     address: String,
     broken: Arc<Mutex<Broken>>,
+    line: Arc<Line>,
 }
 
 enum Backend {
@@ -58,7 +65,8 @@ impl StoredObjects {
         let opened = |bucket: object_store::Result<Bucket>| {
             bucket.map(|bucket| Backend::Bucket(Arc::new(bucket))).map_err(|e| describe(&e))
         };
-        let backend = match options.builder()? {
+        let line = Arc::<Line>::default();
+        let backend = match options.builder()?.with_connector(Connector(line.clone())) {
             Builder::Folder(root) => {
                 Backend::Directory(Directory::new(root).map_err(|e| format!("cannot start its threads: {e}"))?)
             }
@@ -68,7 +76,12 @@ impl StoredObjects {
                 opened(builder.build().map(|store| Bucket::new(store, check).with_generations()))?
             }
         };
-        Ok(Self { backend, prefix: options.prefix(), address: options.address(), broken: Arc::default() })
+        Ok(Self { backend, prefix: options.prefix(), address: options.address(), broken: Arc::default(), line })
+    }
+
+    /// Limits all uploads together to this number of bytes per second.
+    pub fn limit_rate(&self, rate: u64) {
+        self.line.limit_rate(rate);
     }
 
     /// Validates a URL as far as possible without credentials.
@@ -117,12 +130,17 @@ impl Objects for StoredObjects {
         matches!(&self.backend, Backend::Bucket(bucket) if bucket.is_verified())
     }
 
+    fn idle_for(&self) -> Duration {
+        self.line.idle_for()
+    }
+
     async fn create(&self, key: &str, bytes: Bytes) -> Result<bool, ObjectError> {
         let path = self.path(key);
         let created = match &self.backend {
-            Backend::Bucket(bucket) => bucket.create(&path, bytes).await,
+            Backend::Bucket(bucket) => self.line.turn(bytes.len()).await.send(bucket.create(&path, bytes)).await,
             Backend::Directory(directory) => {
                 directory.check(key).await?;
+                self.line.pace(bytes.len()).await;
                 directory.create(path, bytes).await
             }
         };
@@ -164,11 +182,20 @@ impl Objects for StoredObjects {
     async fn upload(&self, key: &str, size: u64) -> Result<Box<dyn Upload>, ObjectError> {
         let path = self.path(key);
         match &self.backend {
-            Backend::Bucket(bucket) => upload::begin(bucket, &self.broken, path, size).await,
+            Backend::Bucket(bucket) => upload::begin(bucket, &self.line, &self.broken, path, size).await,
             Backend::Directory(directory) => {
                 directory.check(key).await?;
-                upload::begin_whole(directory, path, size).await
+                upload::begin_whole(directory, &self.line, path, size).await
             }
+        }
+    }
+
+    async fn resume(&self, key: &str, size: u64, from: Checkpoint) -> Result<Box<dyn Upload>, ObjectError> {
+        match &self.backend {
+            Backend::Bucket(bucket) => {
+                Ok(upload::resume(bucket, &self.line, &self.broken, self.path(key), size, from))
+            }
+            Backend::Directory(_) => Err(ObjectError::Discarded("a directory cannot continue an upload".into())),
         }
     }
 

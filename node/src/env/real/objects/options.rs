@@ -15,8 +15,8 @@ use super::bucket::UploadCheck;
 
 /// Time-out for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// Time-out of one request, including the transfer of a part.
-const REQUEST_MAX: Duration = Duration::from_secs(60);
+/// Time without progress after which a request fails.
+const STALL_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of retries of a request.
 const RETRIES: usize = 4;
 /// Delay before the first retry.
@@ -24,7 +24,7 @@ const RETRY_DELAY_FIRST: Duration = Duration::from_millis(500);
 /// Maximum delay before a retry.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Age of a request from which it is no longer retried. The age includes the transfers, so this must be well above
-/// `REQUEST_MAX`. Retries reuse the signature, which may expire after five minutes.
+/// `STALL_MAX`. Retries reuse the signature, which may expire after five minutes.
 const RETRY_AGE_MAX: Duration = Duration::from_secs(270);
 
 /// Words that mark a URL option as secret. Secrets are rejected because URLs are displayed and stored in widely
@@ -278,7 +278,7 @@ fn is_yes(value: &str) -> bool {
 
 fn client() -> ClientOptions {
     cairn_client_protocol::tls::install_for_https();
-    ClientOptions::new().with_connect_timeout(CONNECT_MAX).with_timeout(REQUEST_MAX).with_http1_only()
+    ClientOptions::new().with_connect_timeout(CONNECT_MAX).with_timeout(STALL_MAX).with_http1_only()
 }
 
 fn retry() -> RetryConfig {

@@ -1,5 +1,8 @@
 //! Uploads to an object store: in one request, in parts, or through a temporary file.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,8 +16,9 @@ use tokio::task::JoinSet;
 use super::bucket::Bucket;
 use super::directory::Directory;
 use super::error::{describe, failed, has_code, not_written};
+use super::line::Line;
 use super::threads::Threads;
-use crate::env::{ObjectError, PART_BYTES, Upload};
+use crate::env::{Checkpoint, ObjectError, PART_BYTES, Upload};
 
 /// Maximum number of parts of one object in flight.
 const CONCURRENT_PARTS_MAX: usize = 2;
@@ -48,45 +52,50 @@ pub(super) struct StartedUpload {
 /// Starts an upload, or resumes an interrupted one.
 pub(super) async fn begin(
     bucket: &Arc<Bucket>,
+    line: &Arc<Line>,
     broken: &Arc<Mutex<Broken>>,
     path: Path,
     size: u64,
 ) -> Result<Box<dyn Upload>, ObjectError> {
-    let at = At::start(bucket.store.clone(), path.clone(), size);
+    let at = At::start(bucket.store.clone(), line, path, size);
     if size <= PART_BYTES as u64 {
         return Ok(Box::new(Single { at, bucket: bucket.clone(), bytes: Bytes::new() }));
     }
-    let known = take(&mut lock(broken), &path, size);
-    let mut begun = match known {
+    let known = take(&mut lock(broken), &at.path, size);
+    let begun = match known {
         Some(begun) => begun,
         None => {
-            let id = bucket.parts.create_multipart(&path).await.map_err(not_written)?;
+            let id = bucket.parts.create_multipart(&at.path).await.map_err(not_written)?;
             StartedUpload { id, size, done: BTreeMap::new(), failed_rounds: 0 }
         }
     };
-    // Keep the consecutive parts from the start. Parts after a gap are sent again.
-    let whole = (0..).take_while(|nth| begun.done.contains_key(nth)).count();
-    let offset = u64::try_from(whole).unwrap_or(0).saturating_mul(at.part as u64).min(size);
-    begun.done.retain(|nth, _| *nth < whole);
-    Ok(Box::new(PartedUpload {
-        at: At { offset, ..at },
-        bucket: bucket.clone(),
-        begun: Arc::new(Mutex::new(begun)),
-        sending: JoinSet::new(),
-        next: whole,
-        broken: Some(broken.clone()),
-        is_resumable: true,
-    }))
+    Ok(Box::new(PartedUpload::new(at, bucket, broken, begun)))
+}
+
+/// Continues an upload after a checkpoint.
+pub(super) fn resume(
+    bucket: &Arc<Bucket>,
+    line: &Arc<Line>,
+    broken: &Arc<Mutex<Broken>>,
+    path: Path,
+    size: u64,
+    Checkpoint { id, parts }: Checkpoint,
+) -> Box<dyn Upload> {
+    let failed_rounds = take(&mut lock(broken), &path, size).map_or(0, |known| known.failed_rounds);
+    let done = parts.into_iter().map(|content_id| PartId { content_id }).enumerate().collect();
+    let at = At::start(bucket.store.clone(), line, path, size);
+    Box::new(PartedUpload::new(at, bucket, broken, StartedUpload { id, size, done, failed_rounds }))
 }
 
 /// Starts an upload to a directory store.
 pub(super) async fn begin_whole(
     directory: &Directory,
+    line: &Arc<Line>,
     path: Path,
     size: u64,
 ) -> Result<Box<dyn Upload>, ObjectError> {
     let (store, threads) = (directory.store.clone(), directory.threads.clone());
-    let at = At::start(store.clone(), path.clone(), size);
+    let at = At::start(store.clone(), line, path.clone(), size);
     let upload = threads.run(async move { store.put_multipart(&path).await }).await.map_err(not_written)?;
     Ok(Box::new(Whole { at, upload: Some(upload), threads }))
 }
@@ -110,6 +119,7 @@ fn take(broken: &mut Broken, path: &Path, size: u64) -> Option<StartedUpload> {
 #[derive(Clone)]
 struct At {
     store: Arc<dyn ObjectStore>,
+    line: Arc<Line>,
     path: Path,
     size: u64,
     part: usize,
@@ -117,8 +127,8 @@ struct At {
 }
 
 impl At {
-    fn start(store: Arc<dyn ObjectStore>, path: Path, size: u64) -> Self {
-        Self { store, path, size, part: part_bytes(size), offset: 0 }
+    fn start(store: Arc<dyn ObjectStore>, line: &Arc<Line>, path: Path, size: u64) -> Self {
+        Self { store, line: line.clone(), path, size, part: part_bytes(size), offset: 0 }
     }
 
     /// Checks that the stored object has the expected size.
@@ -160,7 +170,10 @@ impl Upload for Single {
     }
 
     async fn finish(self: Box<Self>) -> Result<(), ObjectError> {
-        self.bucket.put(&self.at.path, self.bytes.clone(), PutMode::Overwrite).await.map_err(not_written)?;
+        let turn = self.at.line.turn(self.bytes.len()).await;
+        turn.send(self.bucket.put(&self.at.path, self.bytes.clone(), PutMode::Overwrite))
+            .await
+            .map_err(not_written)?;
         self.at.confirm().await
     }
 }
@@ -203,6 +216,7 @@ impl Upload for Whole {
 
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         self.at.offset += bytes.len() as u64;
+        self.at.line.pace(bytes.len()).await;
         let upload = self.upload.as_mut().ok_or_else(over)?;
         let part = upload.put_part(PutPayload::from_bytes(bytes));
         self.threads.run(part).await.map_err(not_written)
@@ -231,6 +245,22 @@ struct PartedUpload {
 }
 
 impl PartedUpload {
+    /// Continues after the consecutive parts from the start. Parts after a gap are sent again.
+    fn new(at: At, bucket: &Arc<Bucket>, broken: &Arc<Mutex<Broken>>, mut begun: StartedUpload) -> Self {
+        let whole = (0..).take_while(|nth| begun.done.contains_key(nth)).count();
+        let offset = u64::try_from(whole).unwrap_or(0).saturating_mul(at.part as u64).min(at.size);
+        begun.done.retain(|nth, _| *nth < whole);
+        Self {
+            at: At { offset, ..at },
+            bucket: bucket.clone(),
+            begun: Arc::new(Mutex::new(begun)),
+            sending: JoinSet::new(),
+            next: whole,
+            broken: Some(broken.clone()),
+            is_resumable: true,
+        }
+    }
+
     fn begun(&self) -> StartedUpload {
         lock(&self.begun).clone()
     }
@@ -252,12 +282,12 @@ impl PartedUpload {
     fn forget(&mut self, error: object_store::Error) -> ObjectError {
         self.broken = None;
         if !has_code(&error, &["NoSuchUpload"]) {
-            return not_written(error);
+            return ObjectError::Discarded(not_written(error).to_string());
         }
         let why =
             "the store discarded the unfinished upload: allow more days in its lifecycle rule for incomplete uploads";
         tracing::warn!(key = %self.at.path, sent = self.at.offset, size = self.at.size, "{why}");
-        ObjectError::Failed(why.into())
+        ObjectError::Discarded(why.into())
     }
 
     /// Aborts an upload that cannot be completed, so that the next one starts over.
@@ -267,7 +297,7 @@ impl PartedUpload {
         let id = self.begun().id;
         // If the abort fails, the store keeps the parts until its lifecycle rule expires them.
         let _ = self.bucket.parts.abort_multipart(&self.at.path, &id).await;
-        not_written(error)
+        ObjectError::Discarded(not_written(error).to_string())
     }
 
     /// Assembles the object from its parts.
@@ -322,16 +352,28 @@ impl Upload for PartedUpload {
 
     async fn part(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
         self.wait_for(CONCURRENT_PARTS_MAX - 1).await?;
+        let turn = self.at.line.turn(bytes.len()).await;
         let (bucket, path, begun, nth) = (self.bucket.clone(), self.at.path.clone(), self.begun.clone(), self.next);
         self.next += 1;
         self.at.offset += bytes.len() as u64;
-        let id = self.begun().id;
-        self.sending.spawn(async move {
+        let id = lock(&begun).id.clone();
+        self.sending.spawn(turn.send(async move {
             let sent = bucket.put_part(&path, &id, nth, bytes).await?;
             lock(&begun).done.insert(nth, sent);
             Ok(())
-        });
+        }));
         Ok(())
+    }
+
+    async fn settle(&mut self) -> Result<bool, ObjectError> {
+        let Some(others) = self.sending.len().checked_sub(1) else { return Ok(false) };
+        self.wait_for(others).await.map(|()| true)
+    }
+
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        let begun = lock(&self.begun);
+        let parts = (0..).map_while(|nth| Some(begun.done.get(&nth)?.content_id.clone())).collect();
+        Some(Checkpoint { id: begun.id.clone(), parts })
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(), ObjectError> {
@@ -361,94 +403,5 @@ impl Drop for PartedUpload {
             let parts = self.bucket.parts.clone();
             runtime.spawn(async move { drop(parts.abort_multipart(&path, &begun.id).await) });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use object_store::memory::InMemory;
-    use object_store::multipart::MultipartStore;
-    use object_store::{MultipartId, PutResult, Result};
-
-    use super::super::bucket::UploadCheck;
-    use super::*;
-
-    /// A store whose first `left` completion requests time out.
-    struct Slow {
-        store: Arc<InMemory>,
-        left: AtomicU32,
-    }
-
-    #[async_trait]
-    impl MultipartStore for Slow {
-        async fn create_multipart(&self, path: &Path) -> Result<MultipartId> {
-            self.store.create_multipart(path).await
-        }
-
-        async fn put_part(&self, path: &Path, id: &MultipartId, nth: usize, part: PutPayload) -> Result<PartId> {
-            self.store.put_part(path, id, nth, part).await
-        }
-
-        async fn complete_multipart(&self, path: &Path, id: &MultipartId, parts: Vec<PartId>) -> Result<PutResult> {
-            let left = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-            match left {
-                Ok(_) => Err(object_store::Error::Generic { store: "slow", source: "the request timed out".into() }),
-                Err(_) => self.store.complete_multipart(path, id, parts).await,
-            }
-        }
-
-        async fn abort_multipart(&self, path: &Path, id: &MultipartId) -> Result<()> {
-            self.store.abort_multipart(path, id).await
-        }
-    }
-
-    const SIZE: u64 = PART_BYTES as u64 + 1;
-
-    fn failing(completions: u32) -> Arc<Bucket> {
-        let store = Arc::new(InMemory::new());
-        let parts = Arc::new(Slow { store: store.clone(), left: AtomicU32::new(completions) });
-        Arc::new(Bucket::of_parts(store, parts, UploadCheck::ReadBack))
-    }
-
-    /// Starts or resumes an upload. Returns the offset at which it began, and whether it was completed.
-    async fn upload(bucket: &Arc<Bucket>, broken: &Arc<Mutex<Broken>>) -> (u64, bool) {
-        let mut upload = begin(bucket, broken, Path::from("object"), SIZE).await.unwrap();
-        let offset = upload.offset();
-        if offset == 0 {
-            upload.part(Bytes::from(vec![7; PART_BYTES])).await.unwrap();
-            upload.part(Bytes::from_static(&[7])).await.unwrap();
-        }
-        (offset, upload.finish().await.is_ok())
-    }
-
-    #[tokio::test]
-    async fn completion_is_retried_up_to_the_limit_and_can_be_resumed() {
-        for (fails, arrives) in [(0, true), (COMPLETIONS_MAX - 1, true), (COMPLETIONS_MAX, false)] {
-            let (bucket, broken) = (failing(fails), Arc::default());
-            assert_eq!(upload(&bucket, &broken).await, (0, arrives), "{fails} times");
-            if !arrives {
-                assert_eq!(upload(&bucket, &broken).await, (SIZE, true), "no byte is sent again");
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn dropped_upload_is_kept_only_if_it_may_be_resumed() {
-        let (bucket, broken) = (failing(0), Arc::default());
-        drop(begin(&bucket, &broken, "kept".into(), SIZE).await.unwrap());
-        begin(&bucket, &broken, "aborted".into(), SIZE).await.unwrap().abort_on_drop();
-        assert_eq!(Vec::from_iter(lock(&broken).iter().map(|(path, _)| path.to_string())), ["kept"]);
-    }
-
-    #[tokio::test]
-    async fn upload_that_a_reachable_store_never_completes_starts_over() {
-        let (bucket, broken) = (failing(COMPLETIONS_MAX * FAILED_ROUNDS_MAX), Arc::default());
-        assert_eq!(upload(&bucket, &broken).await, (0, false));
-        for _ in 1..FAILED_ROUNDS_MAX {
-            assert_eq!(upload(&bucket, &broken).await, (SIZE, false));
-        }
-        assert_eq!(upload(&bucket, &broken).await, (0, true));
     }
 }
