@@ -25,7 +25,7 @@ const DETOURS_MAX: usize = 16;
 pub struct Restore {
     manifest: Manifest,
     search: Search,
-    /// The open objects of the path. Empty after an error.
+    /// The open objects of the path. Empty after one has turned out to be unusable.
     layers: Vec<Layer>,
     /// The hash of the returned blocks.
     hasher: blake3::Hasher,
@@ -61,6 +61,11 @@ impl Restore {
                     self.layers = layers;
                     self.hasher.update(&block);
                     return Ok(Some(block));
+                }
+                // Opening the objects again would download all their earlier bytes.
+                Err(error @ (Error::Store(_) | Error::Denied(_))) => {
+                    self.layers = layers;
+                    return Err(error);
                 }
                 Err(error) => self.search.avoid(error)?,
             }
@@ -159,11 +164,17 @@ async fn open_path(history: &History, path: Vec<Step>, start: u64) -> Result<(Ma
     Ok((newest.ok_or(Error::NoVersion)?, layers))
 }
 
+/// Takes no byte from any layer unless the store has supplied those of all.
 async fn read_block(layers: &mut [Layer], start: u64, length: usize) -> Result<Vec<u8>, Error> {
+    let size_after = |patch: &Patch| block_len(patch.size().saturating_sub(start), 0).min(length);
+    let needed = |patch: &Patch| block_len(data_bytes(patch, start..start + size_after(patch) as u64), 0);
+    for Layer { patch, data } in &mut *layers {
+        data.fill(needed(patch)).await?;
+    }
     let mut block = Vec::with_capacity(length);
     for Layer { patch, data } in layers {
-        block.resize(block_len(patch.size().saturating_sub(start), 0).min(length), 0);
-        let data = data.take(block_len(data_bytes(patch, start..start + block.len() as u64), 0)).await?;
+        block.resize(size_after(patch), 0);
+        let data = data.take(needed(patch)).await?;
         // The data has the length that the patch needs.
         patch.apply(start, &mut block, &mut data.as_slice());
     }

@@ -22,8 +22,10 @@ use futures::future::join_all;
 use super::{Histories, HistoryRole, explain};
 use crate::support::jobs::Meter;
 
-/// Number of attempts to read one block. Giving up discards all earlier blocks.
-const BLOCK_ATTEMPTS: u32 = 6;
+/// Bounds of the time for which one block is retried. Giving up discards all earlier blocks, so between these bounds
+/// that time is as long as they have taken.
+const BLOCK_RETRY_MIN: Duration = Duration::from_secs(15);
+const BLOCK_RETRY_MAX: Duration = Duration::from_secs(3600);
 const BLOCK_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The version to download, and its place in the new segment.
@@ -154,7 +156,8 @@ async fn write(
     meter.expect(meter.done() + size);
     let (mut file, _room) = node.storage.create(copy, size, Allocation::Guessed).await.map_err(failed)?;
     let mut table = TableBuilder::new(size);
-    while let Some(block) = next_block(node, &mut restore).await.map_err(|error| explain(name, error))? {
+    let begun = node.env.clock.now();
+    while let Some(block) = next_block(node, &mut restore, begun).await.map_err(|error| explain(name, error))? {
         meter.add(block.len() as u64);
         let append = move || {
             table.push(&block);
@@ -166,13 +169,19 @@ async fn write(
     table.finish().ok_or_else(|| Error::new(Code::Corrupt, format!("the history of {name} lacks blocks")))
 }
 
-async fn next_block(node: &Histories, restore: &mut Restore) -> Result<Option<Vec<u8>>, Failed> {
+async fn next_block(node: &Histories, restore: &mut Restore, begun: Duration) -> Result<Option<Vec<u8>>, Failed> {
+    let clock = &node.env.clock;
+    let retry_for = clock.now().saturating_sub(begun).clamp(BLOCK_RETRY_MIN, BLOCK_RETRY_MAX);
+    let mut waited = Duration::ZERO;
     let mut backoff = BLOCK_BACKOFF;
-    for _ in 1..BLOCK_ATTEMPTS {
+    loop {
         match restore.next_block().await {
-            Err(Failed::Store(_) | Failed::Denied(_)) => node.env.clock.sleep(backoff.next_delay()).await,
+            Err(Failed::Store(_) | Failed::Denied(_)) if waited < retry_for => {
+                let delay = backoff.next_delay();
+                waited += delay;
+                clock.sleep(delay).await;
+            }
             read => return read,
         }
     }
-    restore.next_block().await
 }
