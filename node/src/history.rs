@@ -8,10 +8,12 @@
 //! - `setup`: the store, the keys and the node's role; `errors`: the messages for users;
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
 //! - `restarts`, `outage`, `untaken`: the facts about its earlier runs and attempts that a node needs for a take;
+//! - `drafts`: the record of its unfinished uploads;
 //! - `download`: turns a version of a history into a local copy; `aliases`: the second names of histories.
 
 mod aliases;
 mod download;
+mod drafts;
 mod errors;
 mod outage;
 mod restarts;
@@ -43,6 +45,7 @@ use crate::global::{GlobalError, GlobalStorage, is_there};
 use crate::storage::Storage;
 use crate::support::turns::Turns;
 pub(crate) use download::{Wanted, download};
+use drafts::DraftFile;
 pub use errors::explain;
 pub(crate) use errors::no_history;
 use outage::OutageRecord;
@@ -72,6 +75,7 @@ pub struct Histories {
     is_probed: AtomicBool,
     restarts: RestartFile,
     outage: OutageRecord,
+    drafts: DraftFile,
 }
 
 impl Histories {
@@ -94,6 +98,7 @@ impl Histories {
             is_probed: false.into(),
             restarts: RestartFile::default(),
             outage: OutageRecord::default(),
+            drafts: DraftFile::default(),
         }
     }
 
@@ -116,7 +121,8 @@ impl Histories {
         self.record_start().await?;
         self.global.wait_for_first_check().await;
         let tier = self.tier()?;
-        let mut tip = self.briefly(Tip::read(&self.history(name))).await.map_err(|error| explain(name, error))?;
+        let mut tip =
+            self.unless_stalled(Tip::read(&self.history(name))).await.map_err(|error| explain(name, error))?;
         if tip.found.is_none() && !is_there(&self.global, &*self.setup.objects, tier).await {
             return Err(Error::unavailable(GlobalError::Changed.to_string()));
         }
@@ -125,6 +131,18 @@ impl Histories {
             tip.restart = self.restart_of(segment.id).await;
         }
         Ok((tip, state))
+    }
+
+    /// Reads only a head. Returns its lease if this node has to wait for that, whichever versions the history has.
+    pub(crate) async fn read_lease(&self, name: &Name) -> Result<Option<(Tip, Duration)>, Error> {
+        self.tier()?;
+        let tip = self.briefly(Tip::read_head(&self.history(name))).await.map_err(|error| explain(name, error))?;
+        let foreign = tip.head().map(|head| &head.terms).filter(|terms| terms.cluster != self.cluster.id());
+        let lease = match foreign {
+            Some(&Terms { hold: Hold::LeaseMs(lease), .. }) => Some(Duration::from_millis(lease)),
+            _ => self.lease_of_other_boot(&tip),
+        };
+        Ok(lease.map(|lease| (tip, lease)))
     }
 
     pub(crate) async fn read_state(&self) -> Result<State, Error> {
@@ -185,7 +203,7 @@ impl Histories {
 
     async fn take_as_removed(&self, name: &Name, found: Found) -> Result<Writer, Error> {
         let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
-        self.briefly(Writer::take(&self.history(name), Some(found), terms))
+        self.unless_stalled(Writer::take(&self.history(name), Some(found), terms))
             .await
             .map_err(|error| explain(name, error))
     }
@@ -219,8 +237,15 @@ impl Histories {
         &self,
         work: impl Future<Output = Result<T, cairn_node_history::Error>>,
     ) -> Result<T, cairn_node_history::Error> {
-        let silent = || Err(cairn_node_history::Error::Store(format!("no reply within {SHORT_TIMEOUT:?}")));
         self.env.timeout(SHORT_TIMEOUT, work).await.unwrap_or_else(silent)
+    }
+
+    /// Works like [`Self::briefly`], for work that opens objects. Their first frames take long on a slow line.
+    async fn unless_stalled<T>(
+        &self,
+        work: impl Future<Output = Result<T, cairn_node_history::Error>>,
+    ) -> Result<T, cairn_node_history::Error> {
+        self.setup.objects.unless_stalled(&*self.env.clock, SHORT_TIMEOUT, work).await.unwrap_or_else(silent)
     }
 
     /// Returns the lease for which this node has to wait even if its own cluster holds the head.
@@ -241,4 +266,8 @@ impl Histories {
     fn uploaders(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Arc<Uploader>>> {
         self.uploaders.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn silent<T>() -> Result<T, cairn_node_history::Error> {
+    Err(cairn_node_history::Error::Store(format!("no reply within {SHORT_TIMEOUT:?}")))
 }

@@ -44,6 +44,7 @@ impl Client {
             };
             // The local segment is now known to have a successor.
             options.offline = None;
+            options.has_seen_lease = true;
             if lease.is_none() && !left.is_zero() {
                 on_wait(left);
             }

@@ -34,6 +34,11 @@ pub struct Parent {
 }
 
 impl Snapshot {
+    /// Returns the size without holes.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.content.holes().data_bytes(0..self.manifest.size)
+    }
+
     /// Describes the version as a base.
     pub(crate) fn as_base(&self) -> Preface {
         let mut patch = PatchBuilder::new(self.manifest.size, RANGES_MAX);
@@ -41,12 +46,13 @@ impl Snapshot {
         Preface { manifest: self.manifest.clone(), parent: Digest::of(&[]), patch: patch.finish() }
     }
 
-    /// Describes the version as a patch. `None` if that saves less than half, so that a base would soon follow anyway.
+    /// Describes the version as a patch. `None` if it replaces over half of the parent, so that a base would soon follow anyway.
     pub(crate) fn as_patch(&self, parent: &Parent) -> io::Result<Option<Preface>> {
         let all = [Edit::data(0..self.manifest.size)];
         let candidates = parent.changed.as_ref().map_or(all.as_slice(), Patch::edits);
         let patch = compare(&*parent.snapshot.content, &*self.content, candidates)?;
-        let is_small = patch.data_bytes() <= self.content.holes().data_bytes(0..self.manifest.size) / 2;
+        let kept = self.data_bytes().min(parent.snapshot.data_bytes());
+        let is_small = patch.data_bytes().saturating_sub(self.data_bytes() - kept) <= kept / 2;
         Ok(is_small.then(|| Preface {
             manifest: self.manifest.clone(),
             parent: parent.snapshot.manifest.digest,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cairn_store::time::WallTime;
 use futures::channel::oneshot;
 use futures::stream::BoxStream;
+use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
@@ -26,7 +27,34 @@ pub struct Listed {
     pub modified: WallTime,
 }
 
-/// The outside world of a history. Each call ends within a time-out, and a failed write may take effect at any later time.
+/// The bytes of an object, in order.
+pub type Pieces<'a> = BoxStream<'a, Result<Bytes, Error>>;
+
+/// The place from which an interrupted upload continues.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bookmark {
+    /// The number of the first piece that the host needs again, counted from 0.
+    pub piece: u64,
+    /// The host's description of the finished parts.
+    pub parts: serde_json::Value,
+}
+
+/// The receiver of an upload's bookmarks.
+#[async_trait]
+pub trait Progress: Sync {
+    /// Records that the store has the pieces before this one. Without `parts`, the upload cannot be continued.
+    async fn reach(&self, piece: u64, parts: Option<serde_json::Value>);
+}
+
+/// The means to continue an upload.
+pub struct Resume<'a> {
+    /// The last bookmark of an earlier attempt.
+    pub from: Option<Bookmark>,
+    /// The receiver of the next ones.
+    pub progress: &'a dyn Progress,
+}
+
+/// The outside world of a history. Each call ends after a time without progress, and a failed write may take effect at any later time.
 #[async_trait]
 pub trait Host: Send + Sync {
     /// Reads a whole object of at most `bytes_max` bytes. `None` if the store says that it does not exist.
@@ -36,7 +64,21 @@ pub trait Host: Send + Sync {
     async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, Error>;
 
     /// Atomically creates an object of at most `size_max` bytes. No key is used twice.
-    async fn put(&self, key: &str, size_max: u64, pieces: BoxStream<'_, Result<Bytes, Error>>) -> Result<(), Error>;
+    async fn put(&self, key: &str, size_max: u64, pieces: Pieces<'_>) -> Result<(), Error> {
+        self.put_from(key, size_max, pieces, None).await.map(drop)
+    }
+
+    /// Works like [`Host::put`], and returns the object's size. With a bookmark, `pieces` begin at its piece.
+    async fn put_from(
+        &self,
+        key: &str,
+        size_max: u64,
+        pieces: Pieces<'_>,
+        resume: Option<Resume<'_>>,
+    ) -> Result<u64, Error>;
+
+    /// Deletes the parts of an upload that will not be continued. The store's lifecycle rule covers a failure.
+    async fn abandon(&self, key: &str, size_max: u64, bookmark: Bookmark);
 
     /// Reads a range of an object. `None` if the object is missing, or ends earlier.
     async fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, Error>;

@@ -22,7 +22,7 @@
 //!
 //! - [`mod@format`]: the stored bytes, which `FORMAT.md` specifies; [`host`]: all IO;
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
-//! - `history`: one name's head and listing; `upload`, `download`: one object;
+//! - `history`: one name's head and listing; `upload`, `download`: one object; `drafts`: unfinished uploads;
 //! - `succession`: which cluster may continue a history; `restart`: the evidence of a single machine;
 //! - `safety`: the pins that expire; `alias`: a second name;
 //! - `writer`, `restore`, `verify`, `repair`: the operations.
@@ -30,6 +30,7 @@
 mod alias;
 mod changes;
 mod download;
+mod drafts;
 mod error;
 pub mod format;
 mod history;
@@ -48,6 +49,7 @@ mod writer;
 
 pub use alias::{ALIAS_FOLDER, AliasChange};
 pub use changes::{Parent, Snapshot};
+pub use drafts::{DraftRecord, Drafts, Lane, Sending};
 pub use error::Error;
 pub use format::note::SafetyNote;
 pub use history::{FOLDER, Found, History};

@@ -19,6 +19,9 @@ const LONG_PATH_STEPS: usize = 128;
 pub(crate) const PATH_STEPS_MAX: usize = 1024;
 /// Size below which patches never outweigh their base, in bytes. A tiny state would otherwise double its requests.
 const PATCH_BYTES_MIN: u64 = 1 << 20;
+/// A patch is *heavy* if it has this number of bytes, and this fraction of its path's. No span sends it again.
+const HEAVY_BYTES_MIN: u64 = 8 << 20;
+const HEAVY_FRACTION: u64 = 8;
 
 /// The objects of a name, each with the store's time stamp.
 pub(crate) type Listing = BTreeMap<Step, WallTime>;
@@ -109,33 +112,38 @@ pub(crate) fn newest_path(head: &Head, live: &[Step]) -> Vec<Step> {
     newest.map(|step| routes.path(step.to)).unwrap_or_default()
 }
 
-/// An object that replaces the end of the newest path.
+/// A patch of this level, in place of the last `steps` patches of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shortcut {
-    Base,
-    /// A patch of this level, in place of the last `steps` patches.
-    Span {
-        level: u8,
-        steps: usize,
-    },
+pub(crate) struct DueSpan {
+    pub(crate) level: u8,
+    pub(crate) steps: usize,
 }
 
-/// Returns the compaction that is due. The levels of a path carry over like the digits of a counter.
-pub(crate) fn shortcut(path: &[Step]) -> Option<Shortcut> {
-    let (base, patches) = path.split_first()?;
-    let weight = patches.iter().map(|step| step.size).fold(0, u64::saturating_add);
-    if weight > base.size.max(PATCH_BYTES_MIN) {
-        return Some(Shortcut::Base);
-    }
-    let up_to = |level| patches.iter().rev().take_while(move |step| step.level <= level);
+/// Returns whether a base should replace a path. `growth` is the fraction of the patches' data that has only enlarged
+/// the state. A new base would have those bytes too, so they count as part of the old one.
+pub(crate) fn needs_base(path: &[Step], growth: f64) -> bool {
+    let Some((base, patches)) = path.split_first() else { return false };
+    let patched = weight(patches) as f64;
+    let is_outweighed = patched * (1.0 - growth) > (base.size as f64 + patched * growth).max(PATCH_BYTES_MIN as f64);
+    is_outweighed || patches.len() > LONG_PATH_STEPS && due_span(path, Version::NONE).is_none()
+}
+
+/// Returns the span that is due among the patches after a version. The levels of a path carry over like the digits of
+/// a counter.
+pub(crate) fn due_span(path: &[Step], after: Version) -> Option<DueSpan> {
+    let heavy = HEAVY_BYTES_MIN.max(weight(path) / HEAVY_FRACTION);
+    let is_light = move |step: &&Step| !step.is_base() && step.to > after && step.size < heavy;
+    let up_to = |level| path.iter().rev().take_while(is_light).take_while(move |step| step.level <= level);
     let is_full = |&level: &u8| {
         let carry = usize::from(level > 0);
         up_to(level).filter(|step| step.level == level).count() + carry >= SPAN_STEPS
     };
-    match (0..LEVEL_MAX).take_while(is_full).last() {
-        Some(full) => Some(Shortcut::Span { level: full + 1, steps: up_to(full).count() }),
-        None => (patches.len() > LONG_PATH_STEPS).then_some(Shortcut::Base),
-    }
+    let full = (0..LEVEL_MAX).take_while(is_full).last()?;
+    Some(DueSpan { level: full + 1, steps: up_to(full).count() })
+}
+
+fn weight(steps: &[Step]) -> u64 {
+    steps.iter().map(|step| step.size).fold(0, u64::saturating_add)
 }
 
 /// Returns the versions up to the confirmed one that the head keeps.

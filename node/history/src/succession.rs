@@ -46,8 +46,7 @@ pub enum Admission {
 impl Tip {
     /// Reads the tip, and writes nothing.
     pub async fn read(history: &History) -> Result<Self, Error> {
-        let found = history.head().await?;
-        let mut tip = Self { found, version: Version::NONE, restart: None, writer: 0, manifest: None };
+        let mut tip = Self::read_head(history).await?;
         // The listing also shows whether the head of a removed name is stale.
         if let Some(head) = tip.head()
             && let Some(last) = history.newest_path(head).await?.pop()
@@ -61,6 +60,11 @@ impl Tip {
             };
         }
         Ok(tip)
+    }
+
+    /// Reads only the head, with one request. The result shows a lease, but no version.
+    pub async fn read_head(history: &History) -> Result<Self, Error> {
+        Ok(Self { found: history.head().await?, version: Version::NONE, restart: None, writer: 0, manifest: None })
     }
 
     /// Returns the head.

@@ -12,3 +12,4 @@ mod memory;
 mod old_heads;
 mod rivals;
 mod safety;
+mod slow_line;

@@ -3,9 +3,12 @@
 //! Appends, confirmations and upkeep run concurrently, so a long upload delays neither of the others. Each operation may be
 //! cancelled, or repeated after an error.
 //!
-//! - `tenure`: replaces the head; `chain`: the newest path, in memory; `safety`: changes the safety pins.
+//! - `tenure`: replaces the head; `chain`: the newest path, in memory; `safety`: changes the safety pins;
+//! - `objects`: uploads one base or patch; `compaction`: shortens the path.
 
 mod chain;
+mod compaction;
+mod objects;
 mod safety;
 mod tenure;
 
@@ -14,22 +17,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_store::digest::Digest;
 use cairn_store::segment::Version;
-use cairn_store::time::WallTime;
 use futures::lock::Mutex as AsyncMutex;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::changes::{Parent, Snapshot, Span};
+use crate::changes::{Parent, Snapshot};
 use crate::download::{CONCURRENT_OBJECTS, Download};
+use crate::drafts::{Drafts, Lane};
 use crate::error::Error;
 use crate::format::flaw::Flaw;
 use crate::format::head::{Head, Hold, Terms};
 use crate::format::note::SafetyNote;
-use crate::format::preface::Preface;
 use crate::format::secrets::Secret;
-use crate::format::step::{Step, end_of};
+use crate::format::step::Step;
 use crate::history::{Found, History};
-use crate::plan::{self, Shortcut};
-use crate::upload::upload;
+use crate::plan;
 use chain::Chain;
 use tenure::Tenure;
 
@@ -41,15 +42,29 @@ pub struct Writer {
     chain: Mutex<Chain>,
     /// The highest version that may be in the store, with its digest if that is known. An append holds this lock.
     highest: AsyncMutex<(Version, Option<Digest>)>,
-    /// Held by a compaction or a sweep. A sweep could delete a new span in favour of its failed first attempt.
-    upkeep: AsyncMutex<()>,
+    /// Held while a base or a span shortens the path, in this order. A sweep holds both, because it could delete the new
+    /// object in favour of its failed first attempt.
+    rebasing: AsyncMutex<()>,
+    shortening: AsyncMutex<()>,
+    drafts: Arc<Drafts>,
     /// The notes in the store, once they are known.
     safety_notes: AsyncMutex<Option<Vec<SafetyNote>>>,
 }
 
 impl Writer {
     /// Takes the head that [`History::head`] has returned. Fails with [`Error::Taken`] if it has changed since.
-    pub async fn take(history: &History, mut found: Option<Found>, terms: Terms) -> Result<Self, Error> {
+    pub async fn take(history: &History, found: Option<Found>, terms: Terms) -> Result<Self, Error> {
+        Self::take_with(history, found, terms, Arc::default()).await
+    }
+
+    /// Works like [`Writer::take`], for a machine that continues its unfinished uploads.
+    pub async fn take_with(
+        history: &History,
+        mut found: Option<Found>,
+        terms: Terms,
+        drafts: Arc<Drafts>,
+    ) -> Result<Self, Error> {
+        let former = found.as_ref().map(|found| found.head.token.clone());
         if let Some(Found { head, .. }) = &mut found {
             *head = history.catch_up(head.clone()).await?;
             if head.terms.hold == Hold::Removed {
@@ -59,15 +74,22 @@ impl Writer {
         let path = found.as_ref().map(|found| found.head.path.clone()).unwrap_or_default();
         let chain = inherit(history, path.clone()).await?;
         let tenure = Tenure::begin(history, found, path, terms).await?;
-        Ok(Self {
+        let ended = drafts.follow(former.as_deref(), &tenure.head.token, tenure.head.writer).await;
+        let writer = Self {
             history: history.clone(),
             number: tenure.head.writer,
             tenure: tenure.into(),
             highest: chain.newest().into(),
             chain: chain.into(),
-            upkeep: AsyncMutex::default(),
+            rebasing: AsyncMutex::default(),
+            shortening: AsyncMutex::default(),
+            drafts,
             safety_notes: AsyncMutex::default(),
-        })
+        };
+        for draft in ended {
+            writer.delete_parts(draft).await;
+        }
+        Ok(writer)
     }
 
     /// Returns the writer's number.
@@ -91,6 +113,7 @@ impl Writer {
         *highest = offered;
         let newest = self.newest();
         if version == newest && self.chain().distrusted().is_none() {
+            self.discard(Lane::Append).await;
             return Ok(());
         }
         let patch = match parent
@@ -103,8 +126,8 @@ impl Writer {
             None => None,
         };
         match patch {
-            Some(patch) => self.add(snapshot, newest, 0, patch).await,
-            None => self.add_base(snapshot).await,
+            Some(patch) => self.add(Lane::Append, snapshot, newest, patch).await,
+            None => self.add_base(Lane::Append, snapshot).await,
         }
     }
 
@@ -140,25 +163,14 @@ impl Writer {
         }
     }
 
-    /// Shortens the path to an uploaded version, if that is due. All data comes from the snapshot.
-    pub async fn compact(&self, snapshot: &Snapshot) -> Result<(), Error> {
-        let _upkeep = self.upkeep.lock().await;
-        let Some((shortcut, path)) = self.chain().due(&snapshot.manifest) else { return Ok(()) };
-        let Shortcut::Span { level, steps } = shortcut else { return self.add_base(snapshot).await };
-        let (earlier, replaced) = path.split_at(path.len() - steps);
-        match self.span(snapshot, replaced.to_vec()).await {
-            Err(Error::Unreadable { .. }) => self.add_base(snapshot).await,
-            span => self.add(snapshot, end_of(earlier), level, span?).await,
-        }
-    }
-
     /// Deletes the objects that no kept version needs, and returns their number.
     ///
     /// If the newest path has lost an object, it fails and deletes nothing. The next append or compaction writes a base.
     pub async fn sweep(&self) -> Result<usize, Error> {
-        let upkeep = self.upkeep.lock().await;
+        let upkeep = (self.rebasing.lock().await, self.shortening.lock().await);
         let expected = self.chain().path().to_vec();
-        let listing = self.history.list("").await?;
+        let unfinished = self.drafts.steps();
+        let mut listing = self.history.list("").await?;
         // This writer could replace a head that was put back, and would then take the later versions for dead ones.
         self.history.check_successors(self.number, &listing).await?;
         if plan::later_writer(self.number, &listing).is_some() {
@@ -173,6 +185,9 @@ impl Writer {
         let writers = BTreeSet::from_iter(listing.keys().map(|step| step.writer));
         let head = self.write_head(|head| head.ends.retain(|writer, _| writers.contains(writer))).await?;
         drop(upkeep);
+        // An upload may complete its draft at any time.
+        let unfinished = [unfinished, self.drafts.steps()].concat();
+        listing.retain(|step, _| !unfinished.contains(&Step { size: 0, ..*step }) || expected.contains(step));
         // The listing may lack the versions that were appended meanwhile, and these need the former path.
         let head = Head { path: expected, ..head };
         let garbage = self.history.host.blocking(move || plan::garbage(&head, &listing)).await?;
@@ -194,50 +209,9 @@ impl Writer {
         let mut tenure = self.tenure.lock().await;
         tenure.head.path = self.chain().path().to_vec();
         change(&mut tenure.head);
+        tenure.adopt_path();
         tenure.write(&self.history).await?;
         Ok(tenure.head.clone())
-    }
-
-    async fn add_base(&self, snapshot: &Snapshot) -> Result<(), Error> {
-        let owned = snapshot.clone();
-        self.add(snapshot, Version::NONE, 0, self.history.host.blocking(move || owned.as_base()).await?).await
-    }
-
-    /// Uploads an object, and makes it part of the newest path.
-    async fn add(&self, snapshot: &Snapshot, from: Version, level: u8, preface: Preface) -> Result<(), Error> {
-        let mut step = Step {
-            writer: self.number,
-            to: snapshot.manifest.version,
-            from,
-            time: WallTime(snapshot.manifest.created_ms),
-            level,
-            attempt: self.history.host.random_number(),
-            size: 0,
-        };
-        step.size = upload(&self.history, step, &preface, snapshot.content.clone()).await?;
-        self.chain().insert(step, preface);
-        Ok(())
-    }
-
-    /// Describes the patch that has the effect of consecutive steps.
-    async fn span(&self, snapshot: &Snapshot, steps: Vec<Step>) -> Result<Preface, Error> {
-        let mut span = Span::default();
-        let mut parent = None;
-        for step in steps {
-            let preface = self.preface(step).await?;
-            parent.get_or_insert(preface.parent);
-            span = self.history.host.blocking(move || span.with(&preface.patch)).await?;
-        }
-        let patch = self.history.host.blocking(|| span.finish()).await?;
-        Ok(Preface { manifest: snapshot.manifest.clone(), parent: parent.ok_or(Error::NoVersion)?, patch })
-    }
-
-    async fn preface(&self, step: Step) -> Result<Arc<Preface>, Error> {
-        let cached = self.chain().preface(step);
-        match cached {
-            Some(preface) => Ok(preface),
-            None => Ok(Download::open(&self.history, step, 0).await?.0.into()),
-        }
     }
 
     fn chain(&self) -> MutexGuard<'_, Chain> {
@@ -254,7 +228,7 @@ async fn inherit(history: &History, path: Vec<Step>) -> Result<Chain, Error> {
         match opened {
             Ok((preface, data)) => {
                 chain.insert(step, preface);
-                chain.has_earlier_secret |= data.secret != history.secrets.writing().map(Secret::id);
+                chain.wants_base |= data.secret != history.secrets.writing().map(Secret::id);
             }
             Err(Error::Unreadable { .. }) => chain.distrust(step.to),
             Err(error) => return Err(error),

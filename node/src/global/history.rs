@@ -1,12 +1,14 @@
-//! Connects [`cairn_node_history`] to an object store: adds time-outs, divides uploads into parts, and verifies them.
+//! Connects [`cairn_node_history`] to an object store: adds time-outs, and verifies each write.
+
+mod parts;
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_node_history::Error;
-use cairn_node_history::host::Host;
+use cairn_node_history::host::{Bookmark, Host, Pieces, Resume};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
@@ -15,8 +17,6 @@ use crate::env::{Clock, Listed, ObjectError, Objects, PART_BYTES, Rng, Spawn, Ta
 
 /// Number of times that a head is sent if the store keeps damaging it.
 const REPLACE_ATTEMPTS: u32 = 3;
-
-type Pieces<'a> = BoxStream<'a, Result<Bytes, Error>>;
 
 /// The parts of an [`Env`](crate::env::Env) that a history needs. Reading one takes no data directory.
 pub struct HistoryHost {
@@ -49,58 +49,9 @@ impl HistoryHost {
         request: impl Future<Output = Result<T, ObjectError>>,
     ) -> Result<T, ObjectError> {
         let timeout = CALL_TIMEOUT.saturating_mul(bytes.div_ceil(PART_BYTES).try_into().unwrap_or(u32::MAX));
-        tokio::select! {
-            biased;
-            reply = request => reply,
-            () = self.clock.sleep(timeout) => Err(ObjectError::Failed(GlobalError::Silent.to_string())),
-        }
+        let reply = self.objects.unless_stalled(&*self.clock, timeout, request).await;
+        reply.unwrap_or_else(|| Err(ObjectError::Failed(GlobalError::Silent.to_string())))
     }
-
-    /// Sends an object, in one request if it is smaller than a part. Returns whether the store has verified its bytes.
-    async fn send(&self, key: &str, size_max: u64, mut pieces: Pieces<'_>) -> Result<bool, Error> {
-        let mut buffer = BytesMut::new();
-        if !fill_beyond(PART_BYTES, &mut buffer, &mut pieces).await? {
-            // An existing object comes from a retry of this request, whose reply was not checked.
-            return Ok(self.call(self.objects.create(key, buffer.freeze())).await? && self.objects.compares());
-        }
-        let mut upload = self.call(self.objects.upload(key, size_max)).await?;
-        upload.abort_on_drop();
-        let part = upload.part_bytes();
-        // Two parts share the connection.
-        let in_flight = 2 * part;
-        while fill_beyond(part, &mut buffer, &mut pieces).await? {
-            self.call_with(in_flight, upload.part(buffer.split_to(part).freeze())).await?;
-        }
-        upload.shorten(upload.offset() + buffer.len() as u64);
-        self.call_with(in_flight, upload.part(buffer.freeze())).await?;
-        self.call_with(in_flight, upload.finish()).await?;
-        Ok(self.objects.compares())
-    }
-
-    async fn read_back(&self, key: &str, sent: &blake3::Hasher) -> Result<(), Error> {
-        let mut stored = blake3::Hasher::new();
-        for start in (0..sent.count()).step_by(PART_BYTES) {
-            stored.update(
-                &self.read(key, start..sent.count().min(start + PART_BYTES as u64)).await?.unwrap_or_default(),
-            );
-        }
-        if stored.finalize() == sent.finalize() {
-            return Ok(());
-        }
-        // A successor would continue from this object.
-        self.delete(key).await?;
-        Err(Error::Store(GlobalError::Differs.to_string()))
-    }
-}
-
-/// Adds pieces until the buffer has more than `bytes`. Returns `false` if they end before that.
-async fn fill_beyond(bytes: usize, buffer: &mut BytesMut, pieces: &mut Pieces<'_>) -> Result<bool, Error> {
-    while buffer.len() <= bytes
-        && let Some(piece) = pieces.try_next().await?
-    {
-        buffer.extend_from_slice(&piece);
-    }
-    Ok(buffer.len() > bytes)
 }
 
 #[async_trait]
@@ -127,12 +78,18 @@ impl Host for HistoryHost {
         Err(Error::Store(GlobalError::Differs.to_string()))
     }
 
-    async fn put(&self, key: &str, size_max: u64, pieces: Pieces<'_>) -> Result<(), Error> {
-        let mut sent = blake3::Hasher::new();
-        let hashed = pieces.inspect_ok(|piece| {
-            sent.update(piece);
-        });
-        if self.send(key, size_max, hashed.boxed()).await? { Ok(()) } else { self.read_back(key, &sent).await }
+    async fn put_from(
+        &self,
+        key: &str,
+        size_max: u64,
+        pieces: Pieces<'_>,
+        resume: Option<Resume<'_>>,
+    ) -> Result<u64, Error> {
+        parts::put(self, key, size_max, pieces, resume).await
+    }
+
+    async fn abandon(&self, key: &str, size_max: u64, bookmark: Bookmark) {
+        parts::abandon(self, key, size_max, bookmark).await;
     }
 
     async fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
@@ -156,9 +113,7 @@ impl Host for HistoryHost {
     }
 
     fn random(&self) -> [u8; 32] {
-        let mut bytes = [0; 32];
-        bytes.as_chunks_mut().0.fill_with(|| self.rng.next().to_le_bytes());
-        bytes
+        self.rng.salt()
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {

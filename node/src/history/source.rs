@@ -16,7 +16,6 @@ use cairn_store::segment::{Segment, Version};
 
 use super::Histories;
 use crate::env::ReadAt;
-use crate::support::jobs::Meter;
 
 /// An open copy. It stays readable after retention has removed its version (R13).
 #[derive(Clone)]
@@ -54,11 +53,9 @@ impl Source {
         self.copy.patched.as_ref().map(|(position, _)| position.stack)
     }
 
-    /// Returns the verified bytes. `meter` follows the offset of the reads.
-    pub(super) fn snapshot(&self, meter: Arc<Meter>) -> Snapshot {
-        meter.expect(self.manifest.size);
-        let content = Arc::new(Metered { source: self.clone(), meter });
-        Snapshot { manifest: self.manifest.clone(), content }
+    /// Returns the verified bytes.
+    pub(super) fn snapshot(&self) -> Snapshot {
+        Snapshot { manifest: self.manifest.clone(), content: Arc::new(self.clone()) }
     }
 
     /// Returns this version as the parent of `child`. This call blocks.
@@ -69,7 +66,7 @@ impl Source {
         let unknown = PatchBuilder::new(child.manifest.size, EDITS_MAX).finish();
         // The upload reads the same bytes, and reports an error.
         let _ = child.reader().inherit(&self.reader(), changed.as_ref().unwrap_or(&unknown));
-        Parent { snapshot: self.snapshot(Arc::default()), changed }
+        Parent { snapshot: self.snapshot(), changed }
     }
 
     fn reader(&self) -> MutexGuard<'_, RangeReader> {
@@ -77,19 +74,13 @@ impl Source {
     }
 }
 
-struct Metered {
-    source: Source,
-    meter: Arc<Meter>,
-}
-
-impl ReadAt for Metered {
+impl ReadAt for Source {
     fn size(&self) -> u64 {
-        self.source.manifest.size
+        self.manifest.size
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.meter.reach(offset);
-        self.source.reader().read(buffer, offset)
+        self.reader().read(buffer, offset)
     }
 
     fn unchanged(&self) -> io::Result<bool> {
@@ -101,6 +92,6 @@ impl ReadAt for Metered {
     }
 
     fn holes(&self) -> Holes {
-        self.source.copy.content.holes()
+        self.copy.content.holes()
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::backoff::Backoff;
+use cairn_store::archive::UPLOAD_TTL;
 use cairn_store::plan::archive::history;
 
 use super::Uploader;
@@ -20,6 +21,8 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Interval at which a waiting uploader checks whether it is still needed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(10));
+/// Delay before a failed base is continued while no version is uploaded.
+const REBASE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(5), Duration::from_secs(60));
 
 pub(super) async fn run(uploader: Arc<Uploader>) {
     let _listed = Listed(&uploader);
@@ -29,7 +32,9 @@ pub(super) async fn run(uploader: Arc<Uploader>) {
             _ = uploader.node.cluster.stop.wait() => return,
             () = upload_until_idle(&uploader) => {}
             never = keep_confirmed(&uploader) => never,
-            never = keep_compact(&uploader) => never,
+            never = keep_rebased(&uploader) => never,
+            never = keep_short(&uploader) => never,
+            never = keep_unfinished(&uploader) => never,
             never = keep_swept(&uploader) => never,
         }
         uploader.compact().await;
@@ -111,10 +116,32 @@ async fn keep_confirmed(uploader: &Uploader) -> ! {
     }
 }
 
-async fn keep_compact(uploader: &Uploader) -> ! {
+async fn keep_rebased(uploader: &Uploader) -> ! {
+    let [extended, _] = &uploader.extended;
+    let mut backoff = REBASE_BACKOFF;
     loop {
-        uploader.extended.notified().await;
-        uploader.compact().await;
+        if uploader.has_failed_base() {
+            uploader.node.env.rest_unless(backoff.next_delay(), extended.notified()).await;
+        } else {
+            backoff.reset();
+            extended.notified().await;
+        }
+        uploader.rebase().await;
+    }
+}
+
+async fn keep_short(uploader: &Uploader) -> ! {
+    let [_, extended] = &uploader.extended;
+    loop {
+        extended.notified().await;
+        uploader.shorten().await;
+    }
+}
+
+async fn keep_unfinished(uploader: &Uploader) -> ! {
+    loop {
+        uploader.record_unfinished().await;
+        uploader.node.env.clock.sleep(UPLOAD_TTL / RENEWALS).await;
     }
 }
 

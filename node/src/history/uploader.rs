@@ -3,6 +3,7 @@
 //! The uploader takes the head when it first needs it. After any sign of another writer, it reads the tip and decides again.
 
 mod safety;
+mod unfinished;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -12,18 +13,17 @@ use std::time::Duration;
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node_history::format::flaw::Flaw;
 use cairn_node_history::format::head::{Hold, Terms};
-use cairn_node_history::{Admission, Error as Failed, SafetyNote, Tip, Writer};
+use cairn_node_history::{Admission, Drafts, Error as Failed, Lane, SafetyNote, Tip, Writer};
 use cairn_store::archive::history::{Cursor, CursorState};
 use cairn_store::id::SegmentId;
 use cairn_store::meta::{Command, State};
 use cairn_store::name::Name;
 use cairn_store::segment::{Segment, Version};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 
 use super::Histories;
 use super::errors::{explain, superseded};
 use super::source::Source;
-use crate::support::jobs::Meter;
 
 /// Time for which a release waits for its sweep. The next writer finishes that.
 const LAST_SWEEP_MAX: Duration = Duration::from_secs(2);
@@ -34,11 +34,12 @@ pub(crate) struct Uploader {
     name: Name,
     /// Notified while the history lacks the newest version.
     pub(crate) behind: Notify,
-    /// Notified after each upload.
-    pub(super) extended: Notify,
+    /// Notified after each upload: one for the task that writes bases, and one for that which writes spans.
+    pub(super) extended: [Notify; 2],
     /// Held during an upload or a release.
     uploading: tokio::sync::Mutex<()>,
     status: Mutex<Status>,
+    drafts: OnceCell<Arc<Drafts>>,
 }
 
 #[derive(Default)]
@@ -47,8 +48,12 @@ struct Status {
     /// The last uploaded version.
     parent: Option<Source>,
     confirmed: Version,
-    /// The progress of the current or last upload.
-    meter: Arc<Meter>,
+    /// The copies whose uploads were interrupted.
+    unfinished: BTreeMap<Lane, Source>,
+    /// The versions of the running uploads that may take several parts.
+    large: BTreeMap<Lane, Version>,
+    /// The version that the cluster keeps for an upload.
+    recorded: Option<Version>,
     failures: BTreeMap<Duty, String>,
     /// The pin of the version that an imported rollback replaces.
     rolled_back: Option<SafetyNote>,
@@ -61,7 +66,8 @@ struct Status {
 enum Duty {
     Upload,
     Confirm,
-    Compact,
+    Rebase,
+    Shorten,
     Sweep,
 }
 
@@ -72,9 +78,10 @@ impl Uploader {
             segment: segment.id,
             name: segment.name.clone(),
             behind: Notify::new(),
-            extended: Notify::new(),
+            extended: Default::default(),
             uploading: Default::default(),
             status: Mutex::default(),
+            drafts: OnceCell::new(),
         }
     }
 
@@ -95,12 +102,16 @@ impl Uploader {
         let number = tip.head().map_or(0, |head| head.writer).saturating_add(1);
         let cursor = Cursor { tier: node.tier()?, writer: number, version: tip.version, state: CursorState::Writing };
         self.status().writer = None;
+        // After a long stop, the move of the cursor would remove that version.
+        self.record_unfinished().await;
         let mut recorded = state.cursors.get(&self.segment).copied();
         // The store may only seem empty, so the cursor goes back only once the new head exists.
         if recorded.is_none_or(|recorded| recorded.writer <= number) {
             self.record(recorded.replace(cursor), cursor).await?;
         }
-        let writer = Arc::new(self.check(Writer::take(&node.history(name), tip.found.clone(), terms).await)?);
+        let taken =
+            Writer::take_with(&node.history(name), tip.found.clone(), terms, self.drafts().await.clone()).await;
+        let writer = Arc::new(self.check(taken)?);
         if writer.newest() != tip.version {
             return Err(Error::unavailable(format!("the history of {name} changed while its head was taken")));
         }
@@ -150,9 +161,13 @@ impl Uploader {
         if self.cursor().is_some_and(|cursor| cursor.state == CursorState::Released) {
             return Ok(());
         }
+        // A stop does not wait for a long upload of a base, which the next run continues.
+        let is_rebasing = self.drafts().await.version(Lane::Rebase).is_some() && self.node.setup.serves_one_agent();
         self.flush().await?;
         // A node that lives for one save has no other time for upkeep.
-        self.compact().await;
+        if !is_rebasing {
+            self.compact().await;
+        }
         self.node.env.timeout(LAST_SWEEP_MAX, self.sweep()).await;
         if self.upkeep_failure().is_some() {
             // This writes a base if an object is missing.
@@ -168,10 +183,32 @@ impl Uploader {
     }
 
     pub(super) async fn compact(&self) {
+        self.rebase().await;
+        self.shorten().await;
+    }
+
+    /// Continues an unfinished base, or writes one of the last uploaded version if that is due.
+    pub(super) async fn rebase(&self) {
+        let state = self.node.cluster.now().state;
+        let (Some(writer), Ok(segment)) = (self.current_writer(), self.segment_in(&state)) else { return };
+        let unfinished = self.unfinished(Lane::Rebase, &state, segment).await;
+        let Some(source) = unfinished.or_else(|| self.status().parent.clone()) else { return };
+        let snapshot = source.snapshot();
+        let bytes = if writer.needs_base(&snapshot) { source.manifest.size } else { 0 };
+        let rebased = self.while_kept(Lane::Rebase, &source, bytes, writer.rebase(&snapshot)).await;
+        let _ = self.report(Duty::Rebase, self.check(rebased));
+    }
+
+    pub(super) async fn shorten(&self) {
         let parent = self.status().parent.clone();
         if let Some((writer, newest)) = self.current_writer().zip(parent) {
-            let _ = self.report(Duty::Compact, self.check(writer.compact(&newest.snapshot(Arc::default())).await));
+            let _ = self.report(Duty::Shorten, self.check(writer.shorten(&newest.snapshot()).await));
         }
+    }
+
+    /// Returns whether a failed base waits for its next attempt.
+    pub(super) fn has_failed_base(&self) -> bool {
+        self.status().failures.contains_key(&Duty::Rebase)
     }
 
     pub(super) async fn sweep(&self) {
@@ -188,8 +225,9 @@ impl Uploader {
         }
     }
 
-    /// Opens the last uploaded version again, so that its former stack no longer takes space.
+    /// Opens the last uploaded version again and closes the others, so that their former stacks no longer take space.
     pub(crate) async fn reopen_parent(&self) {
+        self.status().unfinished.clear();
         let Some(version) = self.status().parent.as_ref().map(|parent| parent.manifest.version) else { return };
         let state = self.node.cluster.now().state;
         let Ok(segment) = self.segment_in(&state) else { return };
@@ -205,20 +243,17 @@ impl Uploader {
         self.current_writer().is_some_and(|writer| writer.newest() > self.status().confirmed)
     }
 
-    pub(crate) fn meter(&self) -> Arc<Meter> {
-        self.status().meter.clone()
-    }
-
     pub(crate) fn failure(&self) -> Option<String> {
         self.status().failures.range(..=Duty::Confirm).map(|(_, why)| why.clone()).next()
     }
 
     pub(crate) fn upkeep_failure(&self) -> Option<String> {
-        self.status().failures.range(Duty::Compact..).map(|(_, why)| why.clone()).next()
+        self.status().failures.range(Duty::Rebase..).map(|(_, why)| why.clone()).next()
     }
 
     async fn append_newest(&self) -> Result<(), Error> {
         let writer = self.writer().await?;
+        self.append_unfinished(&writer).await?;
         let state = self.node.cluster.now().state;
         let segment = self.segment_in(&state)?;
         if segment.head == Version::NONE {
@@ -229,9 +264,30 @@ impl Uploader {
         self.update_safety_pins(&writer, &state, segment).await
     }
 
+    /// Completes an interrupted upload first. With the newest version instead, a busy program's would never finish.
+    async fn append_unfinished(&self, writer: &Writer) -> Result<(), Error> {
+        let state = self.node.cluster.now().state;
+        let segment = self.segment_in(&state)?;
+        match self.unfinished(Lane::Append, &state, segment).await {
+            Some(source) if writer.can_append(source.manifest.version).await => {
+                self.append_from(writer, &state, segment, source).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn append(&self, writer: &Writer, state: &State, segment: &Segment, version: Version) -> Result<(), Error> {
+        self.append_from(writer, state, segment, Source::open(&self.node, state, segment, version).await?).await
+    }
+
+    async fn append_from(
+        &self,
+        writer: &Writer,
+        state: &State,
+        segment: &Segment,
+        source: Source,
+    ) -> Result<(), Error> {
         let node = &self.node;
-        let source = Source::open(node, state, segment, version).await?;
         // Retention removes a version whose upload outlasts a few saves.
         let known = self.status().parent.clone().filter(|parent| parent.manifest.version == writer.newest());
         let parent = match known {
@@ -240,13 +296,18 @@ impl Uploader {
         };
         let child = source.clone();
         let parent = node.env.blocking(move || parent.map(|parent| parent.as_parent_of(&child))).await.ok().flatten();
-        self.status().meter = Arc::default();
-        let snapshot = source.snapshot(self.meter());
-        let appended = match writer.append(&snapshot, parent).await {
-            // The damage may be in the parent, which a base does not need.
-            Err(Failed::Local(_)) => writer.append(&snapshot, None).await,
-            appended => appended,
+        let snapshot = source.snapshot();
+        let changed = parent.as_ref().and_then(|parent| parent.changed.as_ref());
+        let is_new = source.manifest.version > writer.newest();
+        let bytes = if is_new { changed.map_or(source.manifest.size, |patch| patch.data_bytes()) } else { 0 };
+        let append = async {
+            match writer.append(&snapshot, parent).await {
+                // The damage may be in the parent, which a base does not need.
+                Err(Failed::Local(_)) => writer.append(&snapshot, None).await,
+                appended => appended,
+            }
         };
+        let appended = self.while_kept(Lane::Append, &source, bytes, append).await;
         if matches!(appended, Err(Failed::Local(_))) {
             node.cluster.request_verification(node.cluster.me(), source.manifest.object);
         }
@@ -255,7 +316,7 @@ impl Uploader {
             writer.keep(Vec::from_iter(segment.versions.iter().map(|(version, it)| (*version, it.pinned)))).await;
         }
         self.status().parent = Some(source);
-        self.extended.notify_one();
+        self.extended.iter().for_each(Notify::notify_one);
         self.advance(writer, CursorState::Writing).await
     }
 

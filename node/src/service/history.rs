@@ -82,7 +82,7 @@ impl Service {
             self.histories(|role| matches!(role, HistoryRole::Embedded { .. } | HistoryRole::Mirrored { .. }))?;
         histories.read_state().await?;
         let uploader = histories.uploader(&*self.segment(&request.name)?);
-        let upload = uploader.meter();
+        let observed = uploader.clone();
         let env = self.core.env.clone();
         let begin = |_| async move {
             let work = || if request.keeps_head { uploader.flush().boxed() } else { uploader.release().boxed() };
@@ -91,7 +91,11 @@ impl Service {
         let jobs = &self.core.requests.history_transfers;
         match jobs.run(&self.core.env, request.request, request.name.to_string(), begin).await? {
             // The upload may have begun in the background.
-            Progress::Running { .. } => Ok(upload.progress()),
+            Progress::Running { steps, .. } => {
+                let (done, total) =
+                    observed.uploading().map(|upload| (upload.done, upload.total)).unwrap_or_default();
+                Ok(Progress::Running { done, total, steps: steps + done })
+            }
             done => Ok(done),
         }
     }
@@ -130,6 +134,8 @@ impl Service {
             is_superseded: cursor.is_some_and(|cursor| cursor.state == CursorState::Superseded),
             lag: unarchived_for(segment, state.archive(segment.id), &rule, core.env.clock.wall()),
             failure: uploader.as_ref().and_then(|it| it.failure()).or_else(|| core.global.last_failure()),
+            stored: state.newest_in_history(segment.id),
+            uploading: uploader.as_ref().and_then(|it| it.uploading()),
             upkeep_failure: uploader.and_then(|it| it.upkeep_failure()),
         })
     }

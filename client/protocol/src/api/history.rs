@@ -42,6 +42,9 @@ pub struct TakeOptions {
     /// Let that segment continue even if it has released the history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offline_after_release: bool,
+    /// Read only the head for as long as it has another machine's lease, which an earlier reply has shown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_seen_lease: bool,
     /// Import the bytes of this version, under the number after the newest.
     pub roll_back_to: Option<Which>,
 }
@@ -127,6 +130,25 @@ pub struct HistoryStatus {
     pub failure: Option<String>,
     /// The reason why it cannot compact the history, or delete expired objects.
     pub upkeep_failure: Option<String>,
+    /// The newest version that the history has, or 0. Since release 0.5.0.
+    #[serde(default)]
+    pub stored: Version,
+    /// The running or interrupted upload. Since release 0.5.0.
+    #[serde(default)]
+    pub uploading: Option<Uploading>,
+}
+
+/// The progress of an upload to a history, in bytes before compression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uploading {
+    /// The version.
+    pub version: Version,
+    /// The bytes that the store has.
+    pub done: u64,
+    /// All bytes of the upload.
+    pub total: u64,
+    /// Whether the history already has the version, and gets a whole copy in place of its patches.
+    pub is_compaction: bool,
 }
 
 /// Uploads and confirms the newest version of an embedded node, and then leaves the history to other machines.

@@ -32,6 +32,13 @@ pub(crate) fn size_max(content_bytes: u64) -> u64 {
     HEADER_BYTES as u64 + content_bytes + frames * OVERHEAD_BYTES_MAX as u64
 }
 
+/// Returns a text that differs between two programs or key files that may seal one content to different bytes.
+pub(crate) fn sealing_id(secrets: &Secrets) -> String {
+    let secret = secrets.writing().map_or(NO_SECRET, Secret::id);
+    let build = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH, zstd::zstd_safe::version_number());
+    format!("{secret} {build:?} {FORMAT} {ZSTD_LEVEL} {FRAME_BYTES}")
+}
+
 /// Reads the number before a frame.
 pub(crate) fn frame_length(bytes: &[u8]) -> Result<usize, Flaw> {
     let length = u32::from_le_bytes(*bytes.first_chunk().ok_or(Flaw::Missing)?) as usize;
@@ -47,7 +54,7 @@ pub(crate) struct Envelope {
 }
 
 impl Envelope {
-    /// Starts a new object, and also returns its header. Each attempt needs a new salt.
+    /// Starts a new object, and also returns its header. Other bytes need a new salt.
     pub(crate) fn create(secrets: &Secrets, key: &str, salt: [u8; 32]) -> (Self, Vec<u8>) {
         let id = secrets.writing().map_or(NO_SECRET, Secret::id);
         let header = [MAGIC.as_slice(), &FORMAT.to_le_bytes(), &id.0, &salt].concat();
@@ -87,6 +94,11 @@ impl Envelope {
                 .ok_or_else(|| io::Error::other("cannot encrypt a frame"))?,
         }
         Ok([u32::try_from(frame.len()).map_err(io::Error::other)?.to_le_bytes().as_slice(), &frame].concat())
+    }
+
+    /// Omits a frame that was sealed before.
+    pub(crate) fn skip(&mut self) {
+        self.frames += 1;
     }
 
     /// Returns the content of the next frame.

@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::Error;
 use crate::format::step::Step;
-use crate::host::{Host, Listed, Tag};
+use crate::host::{Bookmark, Host, Listed, Pieces, Resume, Tag};
 
 const PAGE_ENTRIES: usize = 7;
 
@@ -33,6 +33,14 @@ pub(super) struct Shelf {
     pub(super) requests_left: Option<usize>,
     /// The start of the keys whose tagged reads are refused.
     pub(super) denied: Option<&'static str>,
+    /// Whether each piece is a part of its own, after which an upload can continue.
+    pub(super) has_parts: bool,
+    /// The parts of each unfinished object.
+    pub(super) unfinished: BTreeMap<String, Vec<Bytes>>,
+    /// Number of bytes that have arrived in pieces.
+    pub(super) uploaded: usize,
+    /// The hash of each piece that was ever sent, by its key and its number.
+    sealed: BTreeMap<(String, u64), Digest>,
     late: Vec<Write>,
 }
 
@@ -130,14 +138,56 @@ impl Host for Memory {
         Ok(self.write(Box::new(write)).await?.then_some(new))
     }
 
-    async fn put(&self, key: &str, size_max: u64, pieces: BoxStream<'_, Result<Bytes, Error>>) -> Result<(), Error> {
-        let bytes = pieces.try_collect::<Vec<_>>().await?.concat();
-        assert!(bytes.len() as u64 <= size_max && !self.shelf().objects.contains_key(key));
+    async fn put_from(
+        &self,
+        key: &str,
+        size_max: u64,
+        mut pieces: Pieces<'_>,
+        resume: Option<Resume<'_>>,
+    ) -> Result<u64, Error> {
+        let from = resume.as_ref().and_then(|resume| resume.from.as_ref()).map(|bookmark| bookmark.piece);
+        assert!(from.is_some() || !self.shelf().objects.contains_key(key));
+        let progress = resume.map(|resume| resume.progress).filter(|_| from.is_some() || self.shelf().has_parts);
+        let mut parts = Vec::new();
+        if let Some((from, progress)) = from.zip(progress) {
+            let complete = self.shelf().objects.get(key).map(|(bytes, _)| bytes.len() as u64);
+            let known = self.shelf().unfinished.get(key).cloned();
+            match (complete, known) {
+                (Some(size), _) => return self.arrive().await.map(|()| size),
+                (None, Some(known)) => parts = known[..from as usize].to_vec(),
+                (None, None) => {
+                    progress.reach(0, None).await;
+                    return Err(Error::Store("no such upload".into()));
+                }
+            }
+        }
+        while let Some(piece) = pieces.try_next().await? {
+            let before = self.shelf().sealed.insert((key.into(), parts.len() as u64), Digest::of(&piece));
+            assert!(before.is_none_or(|before| before == Digest::of(&piece)), "a nonce has sealed other bytes");
+            if progress.is_some() {
+                self.arrive().await?;
+            }
+            self.shelf().uploaded += piece.len();
+            parts.push(piece);
+            if let Some(progress) = progress {
+                self.shelf().unfinished.insert(key.into(), parts.clone());
+                progress.reach(parts.len() as u64, Some(true.into())).await;
+                self.pause(20).await;
+            }
+        }
+        let bytes = parts.concat();
+        let size = bytes.len() as u64;
+        assert!(size <= size_max);
         self.replace(key, None, bytes.into()).await?;
+        self.shelf().unfinished.remove(key);
         // Spans are rare, so many of their replies must be slow for a sweep to overtake one.
         let is_span = Step::parse(key.rsplit('/').next().unwrap(), 0).is_some_and(|step| step.level > 0);
         self.pause(if is_span && self.fault(2) { 300 } else { 1 }).await;
-        Ok(())
+        Ok(size)
+    }
+
+    async fn abandon(&self, key: &str, _: u64, _: Bookmark) {
+        self.shelf().unfinished.remove(key);
     }
 
     async fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {

@@ -3,9 +3,10 @@
 //! Each state lists the ids of all its versions, so it shows its whole ancestry. A checker copies the store at random
 //! moments. All versions in the copy must have one ancestry, which includes every confirmed version.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 
 use cairn_store::segment::Version;
 use cairn_store::steering::Retention;
@@ -15,7 +16,7 @@ use futures::future::{FutureExt, join, select, select_all};
 use super::machine::{history, load, snapshot, terms};
 use super::memory::Memory;
 use crate::host::Host;
-use crate::{Choice, Error, Parent, Snapshot, Writer};
+use crate::{Choice, Drafts, Error, Lane, Parent, Snapshot, Writer};
 
 const ID_BYTES: usize = 8;
 const KEEP_EVERY: u64 = 10;
@@ -28,9 +29,19 @@ struct World {
     confirmed: RefCell<Vec<u8>>,
     /// The confirmed versions that retention must keep.
     kept: RefCell<BTreeSet<Version>>,
+    /// Number of lives that have begun with an unfinished upload.
+    resumed: Cell<usize>,
 }
 
-/// One writer's versions, whose uploads have succeeded.
+/// The part of a machine that survives its lives.
+#[derive(Default)]
+struct Disk {
+    drafts: Arc<Drafts>,
+    /// The state of its last upload.
+    state: RefCell<Vec<u8>>,
+}
+
+/// One writer's versions, whose uploads have succeeded or are running.
 type Uploaded = RefCell<BTreeMap<Version, Vec<u8>>>;
 
 fn snapshot_of(state: &[u8]) -> Snapshot {
@@ -49,23 +60,29 @@ fn tolerate<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 
 impl World {
     async fn machine(&self) {
+        let disk = Disk::default();
         for _ in 0..LIVES {
             self.store.pause(300).await;
-            select(pin!(self.live()), pin!(self.store.pause(1000))).await;
+            select(pin!(self.live(&disk)), pin!(self.store.pause(1000))).await;
         }
     }
 
-    async fn live(&self) -> Result<(), Error> {
+    async fn live(&self, disk: &Disk) -> Result<(), Error> {
         let history = history(&self.store, &[1]);
         let terms = terms(Retention { every: KEEP_EVERY, ..Retention::default() });
-        let writer = Writer::take(&history, history.head().await?, terms).await?;
+        let writer = Writer::take_with(&history, history.head().await?, terms, disk.drafts.clone()).await?;
         let state = match writer.newest() {
             Version::NONE => Vec::new(),
             newest => load(&super::machine::history(&self.store.copy(), &[1]), Choice::Number(newest)).await?,
         };
         let uploaded = Uploaded::new([(writer.newest(), state.clone())].into());
+        if disk.drafts.version(Lane::Append) > Some(writer.newest()) {
+            self.resumed.update(|count| count + 1);
+        } else {
+            disk.state.replace(state);
+        }
         let tasks = [
-            self.append(&writer, &uploaded, state).boxed_local(),
+            self.append(&writer, &uploaded, disk).boxed_local(),
             self.confirm(&writer, &uploaded).boxed_local(),
             self.compact(&writer, &uploaded).boxed_local(),
             self.sweep(&writer).boxed_local(),
@@ -73,16 +90,21 @@ impl World {
         select_all(tasks).await.0
     }
 
-    async fn append(&self, writer: &Writer, uploaded: &Uploaded, mut state: Vec<u8>) -> Result<(), Error> {
+    async fn append(&self, writer: &Writer, uploaded: &Uploaded, disk: &Disk) -> Result<(), Error> {
+        let mut state = disk.state.borrow().clone();
         loop {
             // After a failure, the same version is sometimes sent again.
             if state == uploaded.borrow()[&writer.newest()] || self.store.below(2) == 0 {
                 state.extend(&self.store.random()[..ID_BYTES]);
             }
+            disk.state.replace(state.clone());
             let parent = Parent { snapshot: snapshot_of(&uploaded.borrow()[&writer.newest()]), changed: None };
             let parent = (self.store.below(80) > 0).then_some(parent);
-            if tolerate(writer.append(&snapshot_of(&state), parent).await)?.is_some() {
-                uploaded.borrow_mut().insert(writer.newest(), state.clone());
+            // An upload in parts joins the path before it returns.
+            let next = snapshot_of(&state);
+            uploaded.borrow_mut().insert(next.manifest.version, state.clone());
+            if tolerate(writer.append(&next, parent).await)?.is_none() && writer.newest() < next.manifest.version {
+                uploaded.borrow_mut().remove(&next.manifest.version);
             }
         }
     }
@@ -136,12 +158,13 @@ impl World {
     }
 }
 
-/// Returns the number of confirmed versions.
-fn run(seed: u64) -> usize {
+/// Returns the number of confirmed versions, and of resumed uploads.
+fn run(seed: u64) -> (usize, usize) {
     println!("seed {seed}");
     let world = World::default();
     world.store.shelf().seed = seed << 32;
     world.store.shelf().has_faults = true;
+    world.store.shelf().has_parts = seed % 2 == 1;
     let checks = async {
         loop {
             world.store.pause(100).await;
@@ -150,12 +173,13 @@ fn run(seed: u64) -> usize {
     };
     block_on(select(pin!(join(world.machine(), world.machine())), pin!(checks)));
     block_on(world.check());
-    world.confirmed.borrow().len() / ID_BYTES
+    (world.confirmed.borrow().len() / ID_BYTES, world.resumed.get())
 }
 
 #[test]
 fn two_machines_keep_one_history_and_every_confirmed_version() {
     let count = std::env::var("CAIRN_HISTORY_SEEDS").map_or(10, |count| count.parse().unwrap());
-    let confirmed: usize = (0..count).map(run).sum();
+    let (confirmed, resumed) = (0..count).map(run).fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
+    assert!(resumed > 0);
     assert!(confirmed as u64 > 50 * count, "only {confirmed} versions were confirmed");
 }

@@ -9,7 +9,7 @@ use cairn_store::segment::Version;
 
 use crate::format::preface::Preface;
 use crate::format::step::{Step, end_of};
-use crate::plan::{self, PATH_STEPS_MAX, Shortcut};
+use crate::plan::{self, DueSpan, PATH_STEPS_MAX};
 
 /// Maximum number of ranges in memory. A span reads the other ranges from the store.
 const CACHED_RANGES_MAX: usize = 1 << 18;
@@ -19,11 +19,15 @@ pub(super) struct Chain {
     path: Vec<Step>,
     /// The digests of the versions on the path, as far as they are known.
     digests: BTreeMap<Version, Digest>,
+    /// The size of the data in the step to each of them, before compression.
+    data_bytes: BTreeMap<Version, u64>,
     prefaces: BTreeMap<Step, Arc<Preface>>,
     /// A version whose path is unusable. The chain needs a base of that version or a later one.
     distrusted: Option<Version>,
-    /// Whether the path needs a secret that no longer encrypts.
-    pub(super) has_earlier_secret: bool,
+    /// Whether the path needs a secret that no longer encrypts, or has an object that no span can replace.
+    pub(super) wants_base: bool,
+    /// The version whose base is being uploaded.
+    pub(super) next_base: Option<Version>,
 }
 
 impl Chain {
@@ -57,16 +61,29 @@ impl Chain {
         self.newest().1 == Some(parent) && self.distrusted.is_none() && self.path.len() < PATH_STEPS_MAX
     }
 
-    /// Returns the compaction that is due at a version, and the path to it. The version must have the uploaded bytes.
-    pub(super) fn due(&self, Manifest { version, digest, .. }: &Manifest) -> Option<(Shortcut, Vec<Step>)> {
+    /// Returns whether a base is due at a version, which has `data_bytes` without its holes.
+    pub(super) fn needs_base(&self, manifest: &Manifest, data_bytes: u64) -> bool {
+        let Some(path) = self.path_to(manifest) else { return false };
+        let mut sizes = path.iter().map(|step| self.data_bytes.get(&step.to).copied().unwrap_or(0));
+        let grown = data_bytes.saturating_sub(sizes.next().unwrap_or(0));
+        let growth = (grown as f64 / sizes.sum::<u64>().max(1) as f64).min(1.0);
+        match self.distrusted {
+            Some(distrusted) => distrusted <= manifest.version,
+            None => self.wants_base || plan::needs_base(path, growth),
+        }
+    }
+
+    /// Returns the span that is due at a version, and the path to it. No span skips the version of an unfinished base.
+    pub(super) fn due_span(&self, manifest: &Manifest, unfinished: Option<Version>) -> Option<(DueSpan, Vec<Step>)> {
+        let path = self.path_to(manifest)?;
+        let after = self.next_base.max(unfinished).max(self.distrusted).unwrap_or(Version::NONE);
+        Some((plan::due_span(path, after)?, path.to_vec()))
+    }
+
+    /// Returns the path to a version, if that has the uploaded bytes.
+    fn path_to(&self, Manifest { version, digest, .. }: &Manifest) -> Option<&[Step]> {
         self.digests.get(version).filter(|uploaded| *uploaded == digest)?;
-        let path = self.path.get(..=self.path.iter().position(|step| step.to == *version)?)?;
-        let shortcut = match self.distrusted {
-            Some(distrusted) => (distrusted <= *version).then_some(Shortcut::Base),
-            None if self.has_earlier_secret => Some(Shortcut::Base),
-            None => plan::shortcut(path),
-        };
-        Some((shortcut?, path.to_vec()))
+        self.path.get(..=self.path.iter().position(|step| step.to == *version)?)
     }
 
     /// Puts an uploaded step in the place of those that it spans. Ignores it if a newer base has overtaken it.
@@ -77,11 +94,13 @@ impl Chain {
         let after = |version| self.path.partition_point(|known| known.to <= version);
         for replaced in self.path.splice(after(step.from)..after(step.to), [step]) {
             self.digests.remove(&replaced.to);
+            self.data_bytes.remove(&replaced.to);
             self.prefaces.remove(&replaced);
         }
         self.digests.insert(step.to, preface.manifest.digest);
+        self.data_bytes.insert(step.to, preface.patch.data_bytes());
         self.distrusted.take_if(|distrusted| step.is_base() && *distrusted <= step.to);
-        self.has_earlier_secret &= !step.is_base();
+        self.wants_base &= !step.is_base();
         let cached: usize = self.prefaces.values().map(|known| known.patch.edits().len()).sum();
         if !step.is_base() && cached + preface.patch.edits().len() <= CACHED_RANGES_MAX {
             self.prefaces.insert(step, preface.into());

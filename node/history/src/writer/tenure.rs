@@ -45,6 +45,15 @@ impl Tenure {
         Ok(tenure)
     }
 
+    /// Makes the path's objects live. An earlier writer of this machine may have begun one that was completed since.
+    pub(super) fn adopt_path(&mut self) {
+        let Head { writer, path, ends, .. } = &mut self.head;
+        for step in path.iter().filter(|step| step.writer < *writer) {
+            let end = ends.entry(step.writer).or_insert(step.to);
+            *end = step.to.max(*end);
+        }
+    }
+
     /// Stores the head, unless another writer has replaced it.
     ///
     /// A failed condition does not prove that: the request may have collided with its own retry, or with an earlier request

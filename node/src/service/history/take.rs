@@ -48,13 +48,9 @@ impl Take<'_> {
         self.histories.read_state().await?;
         self.histories.record_start().await?;
         self.has_recorded_start.store(true, Ordering::Relaxed);
-        let read = self.histories.read_tip(&self.request.name).await;
-        let could_read = read.is_ok();
+        let mut could_read = false;
+        let taking = self.read_and_continue(&mut could_read).await;
         self.has_read_tip.fetch_or(could_read, Ordering::Relaxed);
-        let taking = match read {
-            Ok((tip, state)) => self.continue_from(&tip, &state).await,
-            Err(error) => Err(error),
-        };
         drop(turn);
         match &taking {
             Err(error) if error.code == Code::Unavailable => self.histories.record_outage(could_read).await,
@@ -65,6 +61,23 @@ impl Take<'_> {
             _ => {}
         }
         taking
+    }
+
+    async fn read_and_continue(&self, could_read: &mut bool) -> Result<Taking, Error> {
+        let TakeHistory { name, options, expired, .. } = self.request;
+        // A standby asks every few seconds for months, and the store charges for each listing and each byte.
+        if options.has_seen_lease
+            && expired.is_none()
+            && let Some((tip, lease)) = self.histories.read_lease(name).await?
+        {
+            *could_read = true;
+            if let Some(leased) = self.check_holder(&tip, Admission::AfterLease(lease)).await? {
+                return Ok(leased);
+            }
+        }
+        let (tip, state) = self.histories.read_tip(name).await?;
+        *could_read = true;
+        self.continue_from(&tip, &state).await
     }
 
     async fn continue_from(&self, tip: &Tip, state: &State) -> Result<Taking, Error> {

@@ -9,6 +9,7 @@ use cairn_store::id::{NodeId, SegmentId};
 use cairn_store::meta::State;
 use cairn_store::plan::place::{Wish, place};
 use cairn_store::segment::{Ack, Version};
+use futures::FutureExt;
 
 use super::Save;
 use super::transfer::Replication;
@@ -84,7 +85,12 @@ impl Save {
         let flushed = match core.histories.as_ref().zip(state.segments.get(&saved.segment)) {
             Some((histories, segment)) => {
                 let uploader = histories.uploader(segment);
-                meter.while_queued(&core.env, retry(&core.env, request.wait, &|| Box::pin(uploader.flush()))).await
+                let flush = || uploader.flush().boxed();
+                tokio::select! {
+                    biased;
+                    flushed = retry(&core.env, request.wait, &flush) => flushed,
+                    never = meter.while_queued(&core.env, uploader.show_in(meter)) => never,
+                }
             }
             None => Err(Error::new(Code::Conflict, "the name was removed, or this node has no global storage")),
         };

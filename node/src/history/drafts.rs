@@ -1,0 +1,54 @@
+//! Keeps the records of this node's [unfinished uploads](cairn_node_history::Drafts) in its data directory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_node_history::{DraftRecord, Drafts};
+use cairn_store::disk::Disk;
+use cairn_store::id::SegmentId;
+use futures::FutureExt;
+use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
+
+use super::Histories;
+
+/// Maximum number of segments with a record. The uploads of further ones start over after a restart.
+const RECORDS_MAX: usize = 64;
+
+type Records = BTreeMap<SegmentId, DraftRecord>;
+
+/// The content of the file. `None` until it has been read.
+#[derive(Default)]
+pub(super) struct DraftFile(Mutex<Option<Records>>);
+
+impl Histories {
+    /// Returns a segment's drafts, which store their changes here.
+    pub(super) async fn drafts_of(self: &Arc<Self>, segment: SegmentId) -> Drafts {
+        let record = self.draft_records().await.get(&segment).cloned().unwrap_or_default();
+        let node = self.clone();
+        Drafts::new(record, move |record| node.clone().store_drafts(segment, record).boxed())
+    }
+
+    async fn store_drafts(self: Arc<Self>, segment: SegmentId, record: DraftRecord) {
+        let mut records = self.draft_records().await;
+        let state = self.cluster.now().state;
+        records.retain(|id, _| *id != segment && state.segments.contains_key(id));
+        if !record.is_empty() && records.len() < RECORDS_MAX {
+            records.insert(segment, record);
+        }
+        let encoded = serde_json::to_vec(&*records);
+        let stored = self.env.on_disk(move |disk| disk.write_history_uploads(&encoded?)).await;
+        // No promise depends on this record, and the upload may be what frees a full disk.
+        if let Err(error) = stored {
+            tracing::warn!(%error, "failed to record an upload; a restart would send its parts again");
+        }
+    }
+
+    async fn draft_records(&self) -> MappedMutexGuard<'_, Records> {
+        let mut known = self.drafts.0.lock().await;
+        if known.is_none() {
+            let stored = self.env.on_disk(Disk::read_history_uploads).await.ok().flatten();
+            *known = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        }
+        MutexGuard::map(known, Option::get_or_insert_default)
+    }
+}
