@@ -6,11 +6,12 @@
 //!
 //! - `args`: the flags; `node`: the embedded node, a child process; `query`: reads a store without a node;
 //! - `lineage`: decides whether the local files continue the history;
-//! - `session`: the steps before, during and after one run of the agent.
+//! - `session`: the steps before, during and after one run of the agent; `progress`: its lines about transfers.
 
 mod args;
 mod lineage;
 mod node;
+mod progress;
 mod query;
 pub(crate) mod session;
 

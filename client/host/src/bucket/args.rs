@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use cairn_client_files::sibling;
 use cairn_client_protocol::api::history::TakeOptions;
-use cairn_client_protocol::input::duration;
+use cairn_client_protocol::input::{duration, size};
 use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use cairn_client_terminal::programs::find_cairnd;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::values::path;
 use cairn_store::segment::Kind;
 use cairn_store::steering::RetentionChange;
+
+/// Lowest value of `--upload-rate`, in bytes per second. Below it, the renewals of a lease would not fit.
+const UPLOAD_RATE_MIN: u64 = 8 << 10;
 
 /// The flags of `cairn run` and `cairn save` for a bucket, and for the versions to keep.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -38,6 +41,9 @@ pub struct ToArgs {
     /// Also keep the last version of N days. Default: as before, or 7 in a new bucket.
     #[arg(long, value_name = "N")]
     pub(super) retain_daily: Option<u32>,
+    /// With --to: upload at most this number of bytes per second, such as 200KiB. Default: no limit.
+    #[arg(long, requires = "to", value_name = "SIZE", value_parser = upload_rate)]
+    pub(super) upload_rate: Option<u64>,
     /// With --to: directory for the local copies. Default: a hidden one beside --state, or a temporary one for a save.
     #[arg(long, requires = "to", value_name = "DIR", value_parser = path())]
     pub node_dir: Option<PathBuf>,
@@ -102,6 +108,13 @@ impl Store {
     /// Returns the absolute path of the key file, unless the variable has the text of one.
     pub fn key_file() -> Option<PathBuf> {
         absolute(std::env::var_os(GLOBAL_KEY_VARIABLE)?).ok().filter(|file| file.exists())
+    }
+}
+
+fn upload_rate(text: &str) -> Result<u64, String> {
+    match size::rate(text)? {
+        ..UPLOAD_RATE_MIN => Err(format!("expected at least {}KiB per second", UPLOAD_RATE_MIN >> 10)),
+        rate => Ok(rate),
     }
 }
 

@@ -84,6 +84,7 @@ impl EmbeddedNode {
         }
         command.args(args.retain_within.map(|age| format!("--set=global.retain_within={}ms", age.as_millis())));
         command.args(args.retain_daily.map(|days| format!("--set=global.retain_daily={days}")));
+        command.args(args.upload_rate.map(|rate| format!("--set=global.rate={rate}")));
         match dir {
             Some(dir) => Self::start(command, dir, None).await,
             None => Self::start_below(command, &std::env::temp_dir()).await,

@@ -12,12 +12,12 @@ use cairn_client_protocol::api::history::{HistoryStatus, ShowHistory, TakeOption
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
-use cairn_client_terminal::progress::ProgressLine;
 use cairn_client_terminal::report::Report;
 use cairn_store::segment::{Kind, Version};
 use sd_notify::NotifyState;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::progress::{UploadLog, showing};
 use super::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, lineage, with_hint};
 use crate::linux::End;
 use crate::local_node::Home;
@@ -162,6 +162,7 @@ impl<'a> Session<'a> {
         let client = self.node.client(REQUEST_MAX);
         let mut has_reported_upkeep = false;
         let mut head = None;
+        let mut uploads = None;
         loop {
             let status = match self.status(&client).await {
                 Err(error) if error.code == Code::NotFound => {
@@ -185,6 +186,10 @@ impl<'a> Session<'a> {
             self.report(status.as_ref().map_or_else(|error| Some(error.to_string()), trouble));
             let mut is_idle = false;
             if let Ok(status) = &status {
+                let uploads = uploads.get_or_insert_with(|| UploadLog::new(status.stored != Version::NONE));
+                for line in uploads.lines(status, Instant::now()) {
+                    self.notes.say(Topic::Waiting, None, None, &line);
+                }
                 lineage::advance(lineage, self.state, status.head).await;
                 is_idle = head.replace(status.head) == Some(status.head)
                     && status.lag.is_zero()
@@ -215,7 +220,8 @@ impl<'a> Session<'a> {
         if self.is_behind.load(Ordering::Relaxed) {
             self.notes.say(Topic::Waiting, None, None, "waiting for the last upload; a further signal gives it up");
         }
-        client.release_history(&self.config.name, is_claimed, ProgressLine::default().observer()).await?;
+        let release = async |observer| client.release_history(&self.config.name, is_claimed, observer).await;
+        showing(&self.notes, "uploading", release).await?;
         Ok(!is_claimed)
     }
 }
@@ -276,8 +282,8 @@ async fn take(
     };
     let outlasts_outages = (options.standby || options.only_import) && config.settings.timeout.is_none();
     loop {
-        let progress = ProgressLine::default();
-        match client.take_history(&config.name, options, progress.observer(), &on_wait).await {
+        let take = async |observer| client.take_history(&config.name, options, observer, &on_wait).await;
+        match showing(notes, "downloading", take).await {
             // The node has retried for the client's whole time-out.
             Err(error) if outlasts_outages && error.code == Code::Unavailable && !error.retryable => {
                 notes.say_once(Topic::Waiting, None, None, &format!("retrying after an error: {error}"));

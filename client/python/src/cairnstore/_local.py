@@ -63,6 +63,7 @@ def local(
     must_exist: bool = False,
     retain_within: float | timedelta | str | None = None,
     retain_daily: int | None = None,
+    upload_rate: int | str | None = None,
 ) -> LocalNode:
     """Starts a cluster of one node on loopback, with its data below `directory`, and returns a client for it.
 
@@ -77,6 +78,7 @@ def local(
         retain_within: Keep each version in the bucket that is at most this many seconds older than the newest.
             Default: as before, or 24 hours.
         retain_daily: Also keep the last version of this number of days. Default: as before, or 7.
+        upload_rate: Upload at most this number of bytes per second, such as `"200KiB"`. Default: no limit.
     """
     within = None if retain_within is None else duration(to_seconds(retain_within))
     flags: dict[str, object] = {
@@ -84,6 +86,7 @@ def local(
         "must_exist": must_exist,
         "retain_within": within,
         "retain_daily": retain_daily,
+        "upload_rate": upload_rate,
     }
     node = _node_in(to_directory(directory), to, flags)
     try:

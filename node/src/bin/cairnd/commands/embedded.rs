@@ -35,7 +35,7 @@ const TICK: Duration = Duration::from_secs(30);
 /// Intervals of the periodic tasks. No other member waits for them.
 const WORK_INTERVAL: Duration = Duration::from_secs(1);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// The agent reports the node's troubles, and its own `--every` paces the uploads. A single node needs few heartbeats.
+/// The agent reports the node's troubles, and its own `--every` and `--upload-rate` pace the uploads. A single node needs few heartbeats.
 /// The reserve is only that of its log, because the node also leaves the program's.
 const SETTINGS: &str = r#"
 node = { name = "local", dir = "." }
@@ -43,7 +43,7 @@ listen.unix = ""
 log.level = "error"
 raft = { heartbeat = "1s", election_min = "2s", election_max = "3s", snapshot_every = 2000 }
 limits = { down_after = "30s", reserve = "4MiB" }
-global = { layout = "history", every = "1ms" }
+global = { layout = "history", every = "1ms", rate = "1TiB" }
 "#;
 
 pub(crate) fn run(args: &EmbeddedArgs) -> Result<u8, Failure> {
