@@ -11,6 +11,7 @@
 //! - [`run`]: the exit code and output of a program; [`released`]: the interfaces of the releases;
 //! - [`agent`]: the failover agent and its events; [`follower`]: `cairn follow` and its output;
 //! - [`peer`]: other people's programs; [`browser`]: a page in Chromium; [`http`]: single requests;
+//! - [`line`](mod@line): a slow line to a server, which drops;
 //! - [`probe`]: the HTTP port of a node; [`lines`]: commands with their arguments as one line;
 //! - [`files`]: realistic input, such as SQLite databases and random files;
 //! - [`site`]: a cluster with individually controlled nodes, as soaks need it; [`chance`]: seeded random numbers;
@@ -40,6 +41,7 @@ pub mod follower;
 pub mod http;
 pub mod images;
 pub mod killed;
+pub mod line;
 pub mod lines;
 pub mod mounts;
 pub mod peer;

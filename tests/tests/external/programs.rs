@@ -2,7 +2,7 @@
 //!
 //! Each file in `programs/` describes one program: its command line, how a client adds the records 1, 2, 3…, and how
 //! to check them. The table below says what happens to it. `losses` runs the same programs with `--sync`,
-//! `bucket` and `gitea` with `--to`, and `upgrade` changes the release under one of them.
+//! `bucket`, `gitea` and `slow_line` with `--to`, and `upgrade` changes the release under one of them.
 //!
 //! `CAIRN_TEST_CUTS=200 cargo test-all --test extended programs::cuts_` recovers 200 cuts of each database
 //! instead of 3.
@@ -17,6 +17,7 @@ mod prometheus;
 mod redis;
 mod room;
 mod scripts;
+mod slow_line;
 mod upgrade;
 mod writer;
 

@@ -4,6 +4,7 @@ mod annex;
 mod clusters;
 mod commands;
 mod guest;
+mod interrupted;
 mod machines;
 mod releases;
 mod safety_pins;
