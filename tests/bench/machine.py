@@ -14,6 +14,7 @@ VERSION_COMMANDS = {
     "etcd": ["etcd", "--version"],
     "PostgreSQL": ["postgres", "--version"],
     "Litestream": ["litestream", "version"],
+    "restic": ["restic", "version"],
     "SeaweedFS": ["weed", "version"],
 }
 

@@ -2,7 +2,8 @@
 
 Each module `bench_*` holds a family of workloads. A workload yields results, and raises an exception if a check fails.
 `dev_cluster` and `processes` start the programs. Cairn saves `writers`, `database`, `guest` and `ranks`.
-`store`, `proxy`, `replicators` and `lag` serve the workload `bucket`. `page` renders the results.
+`store`, `proxy`, `replicators` and `lag` serve the workload `bucket`. `line` is a slow network.
+`page` renders the results.
 """
 
 import argparse
@@ -21,6 +22,7 @@ import bench_bucket
 import bench_footprint
 import bench_kubernetes
 import bench_large
+import bench_line
 import bench_nodes
 import bench_postgres
 import bench_saves
@@ -54,6 +56,9 @@ ONLY_BY_NAME: dict[str, Workload] = {
     "large-takeover": bench_large.first_version,
     "large-directory": bench_large.directory,
     "large-file": bench_large.file,
+    "line-slow": bench_line.slow,
+    "line-traffic": bench_line.traffic,
+    "line-restore": bench_line.restore,
     "footprint-state": bench_footprint.large_state,
     "footprint-share": bench_footprint.share,
     "footprint-pauses": bench_footprint.checkpoints,

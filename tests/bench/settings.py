@@ -43,6 +43,10 @@ class Scale:
     checkpoint_mib: int = 512
     # A checkpoint follows about every 11 s.
     checkpoint_seconds: int = 45
+    line_mib: int = 20
+    line_megabits: tuple[float, ...] = (2, 0.5)
+    grown_mib: int = 100
+    restored_files: int = 20_000
 
 
 FULL = Scale()
@@ -72,4 +76,8 @@ QUICK = Scale(
     shares_percent=(2,),
     checkpoint_mib=2,
     checkpoint_seconds=3,
+    line_mib=1,
+    line_megabits=(8,),
+    grown_mib=20,
+    restored_files=200,
 )
