@@ -1,4 +1,8 @@
 //! Rebuilds a backup from a cluster's manifests in global storage, for when nothing else has survived.
+//!
+//! - [`histories`]: does the same with the newest version of each history.
+
+pub mod histories;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,12 +108,7 @@ impl Salvage {
             archived.extend(newer.archive(segment.id).into_iter().flat_map(|archive| archive.objects.clone()));
             let backup_head = state.segments.get(&segment.id).map_or(Version::NONE, |known| known.head);
             if segment.head > merged.head {
-                let kept = |version: &Version| version.0.saturating_add(segment.keep.into()) > segment.head.0;
-                let has_safety_pin =
-                    |version| state.labels_of(segment.id, version).is_some_and(|it| it.contains_key(BACKUP_LABEL));
-                merged.versions.retain(|version, record| {
-                    archived.contains_key(version) || record.pinned || has_safety_pin(*version) || kept(version)
-                });
+                state.drop_outdated(&mut merged, segment, |version| archived.contains_key(version));
                 (merged.head, merged.modified) = (segment.head, segment.modified);
                 (merged.keep, merged.labels) = (segment.keep, segment.labels.clone());
             }
@@ -143,6 +142,16 @@ impl Salvage {
 }
 
 impl State {
+    /// Drops the versions of `older` that retention has probably removed by the time of `newer`.
+    fn drop_outdated(&self, older: &mut Segment, newer: &Segment, is_stored: impl Fn(&Version) -> bool) {
+        let is_recent = |version: &Version| version.0.saturating_add(newer.keep.into()) > newer.head.0;
+        let has_safety_pin =
+            |version| self.labels_of(newer.id, version).is_some_and(|labels| labels.contains_key(BACKUP_LABEL));
+        older.versions.retain(|version, record| {
+            is_stored(version) || record.pinned || has_safety_pin(*version) || is_recent(version)
+        });
+    }
+
     /// Raises the level of a rebuilt state if it has attributes, because the level selects the format of a backup.
     fn raise_for_attributes(&mut self) {
         if !self.attributes.is_empty() {
@@ -163,7 +172,7 @@ fn trim(segment: &mut Segment) {
 }
 
 fn segment_of(id: SegmentId, tier: TierId, versions: &BTreeMap<Version, Manifest>) -> Option<(Segment, Archive)> {
-    let (head, newest) = versions.last_key_value()?;
+    let (_, newest) = versions.last_key_value()?;
     let epoch = versions.values().map(|manifest| manifest.epoch.max(manifest.segment_epoch)).max()?;
     let object = |manifest: &Manifest| Object {
         id: manifest.object,
@@ -174,24 +183,30 @@ fn segment_of(id: SegmentId, tier: TierId, versions: &BTreeMap<Version, Manifest
     };
     let objects = versions.iter().map(|(version, manifest)| (*version, object(manifest))).collect();
     let mut archive = Archive { policy: newest.archive, objects, ended: BTreeMap::new() };
-    let mut segment = Segment {
+    let versions = versions.iter().map(|(version, manifest)| (*version, Arc::new(manifest.record()))).collect();
+    let mut segment = Segment { versions, ..without_versions(id, epoch, newest) };
+    trim(&mut segment);
+    archive.retain(|version| segment.versions.contains_key(version));
+    Some((segment, archive))
+}
+
+/// Returns a segment with the settings of its newest version, still without records.
+fn without_versions(id: SegmentId, epoch: Epoch, newest: &Manifest) -> Segment {
+    Segment {
         id,
         name: newest.name.clone(),
         kind: newest.kind,
         owner: None,
         epoch,
-        head: *head,
-        versions: versions.iter().map(|(version, manifest)| (*version, Arc::new(manifest.record()))).collect(),
+        head: newest.version,
+        versions: BTreeMap::new(),
         keep: newest.keep,
         labels: newest.labels.clone(),
         registered: Registration { request: newest.request, at: LogTime(0), epoch },
         claimed: None,
         modified: WallTime(newest.created_ms),
         revision: 0,
-    };
-    trim(&mut segment);
-    archive.retain(|version| segment.versions.contains_key(version));
-    Some((segment, archive))
+    }
 }
 
 #[cfg(test)]
@@ -211,7 +226,7 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
     const TIER: TierId = TierId(Uuid::from_u128(2));
 
-    fn manifest(segment: u128, name: &str, version: u64) -> Manifest {
+    pub(super) fn manifest(segment: u128, name: &str, version: u64) -> Manifest {
         Manifest {
             cluster: CLUSTER,
             segment: SegmentId(Uuid::from_u128(segment)),

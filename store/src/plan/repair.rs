@@ -52,6 +52,8 @@ pub struct Rule {
     pub failures: BTreeMap<(SegmentId, Version), u32>,
     /// The archive of each segment.
     pub archives: OrdMap<SegmentId, Arc<Archive>>,
+    /// The versions that a history can deliver, each with its storage.
+    pub histories: BTreeMap<(SegmentId, Version), TierId>,
     /// Whether nodes store patches.
     pub has_patches: bool,
 }
@@ -293,11 +295,14 @@ impl<'a> Planner<'a> {
         holders.chain(assigned).filter(has_room).collect()
     }
 
-    /// Returns the storage with a durable object of the version, if a node that is up can reach it.
+    /// Returns the storage that has the version as a durable object or in a history, if a node that is up can reach it.
     fn tier_of(&self, of: &Case) -> Option<TierId> {
-        let object = self.rule.archives.get(&of.segment)?.objects.get(&of.version)?;
-        let reached = self.sites.values().any(|site| site.tier == Some(object.tier) && site.candidate.up);
-        (object.state == CopyState::Durable && reached).then_some(object.tier)
+        let object = self.rule.archives.get(&of.segment).and_then(|archive| archive.objects.get(&of.version));
+        let as_object = object.filter(|object| object.state == CopyState::Durable).map(|object| object.tier);
+        let in_history = self.rule.histories.get(&(of.segment, of.version)).copied();
+        let is_reached =
+            |tier: &TierId| self.sites.values().any(|site| site.tier == Some(*tier) && site.candidate.up);
+        as_object.into_iter().chain(in_history).find(is_reached)
     }
 
     /// Chooses the target for a new copy. A node whose copy is missing comes first. Otherwise placement decides as

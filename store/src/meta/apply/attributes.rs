@@ -19,7 +19,7 @@ impl State {
     }
 
     /// Records the labels of a version, if it exists. An empty value is no label.
-    pub(super) fn label(&mut self, id: SegmentId, version: Version, labels: &Labels) {
+    pub(in crate::meta) fn label(&mut self, id: SegmentId, version: Version, labels: &Labels) {
         let mut labels = labels.clone();
         labels.retain(|_, value| !value.is_empty());
         if !labels.is_empty() && self.version(id, version).is_some() {

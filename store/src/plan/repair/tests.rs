@@ -129,8 +129,13 @@ fn version_without_holders_is_repaired_on_a_node_that_reaches_global_storage() {
     for rule in [of(Version(2), CopyState::Durable), of(Version(1), CopyState::Corrupt)] {
         assert_eq!(plan(&sites, [&lost], &rule).stuck[0].why, Why::NoSource);
     }
+    // A history stands in for a lost object.
+    let in_history = Rule { histories: [((lost.id, Version(1)), tier)].into(), ..of(Version(1), CopyState::Corrupt) };
+    assert_eq!(made_on(&plan(&sites, [&lost], &in_history)), [4]);
     sites[3].tier = Some(TierId(Uuid::nil()));
-    assert_eq!(plan(&sites, [&lost], &of(Version(1), CopyState::Durable)).stuck[0].why, Why::NoSource);
+    for rule in [of(Version(1), CopyState::Durable), in_history] {
+        assert_eq!(plan(&sites, [&lost], &rule).stuck[0].why, Why::NoSource);
+    }
 }
 
 #[test]
