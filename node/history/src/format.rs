@@ -2,8 +2,10 @@
 //!
 //! - [`secrets`]: the key file; [`envelope`]: compresses and encrypts each object;
 //! - [`head`]: the mutable object; [`step`]: the key of a base or a patch; [`preface`]: the start of its content;
+//! - [`document`]: an object of any size outside of a history, such as a backup of a cluster's metadata;
 //! - [`note`]: the key that describes a safety pin; [`flaw`]: the reasons to reject an object.
 
+pub mod document;
 pub mod envelope;
 pub mod flaw;
 pub mod head;

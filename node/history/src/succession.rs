@@ -82,6 +82,11 @@ impl Tip {
         self.manifest.as_ref().map(|manifest| (manifest.segment, manifest.version))
     }
 
+    /// Returns the description of the newest version, unless its object is damaged.
+    pub fn manifest(&self) -> Option<&Manifest> {
+        self.manifest.as_ref()
+    }
+
     /// Returns the size of the newest version in bytes, unless its object is damaged.
     pub fn size(&self) -> Option<u64> {
         self.manifest.as_ref().map(|manifest| manifest.size)
