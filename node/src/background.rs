@@ -37,6 +37,7 @@ pub(crate) fn start(core: &Arc<Core>) {
     core.env.spawn(global::archive::archive_all(core.clone()));
     core.env.spawn(global::sweep::sweep(core.clone()));
     core.env.spawn(global::backup::back_up(core.clone()));
+    core.env.spawn(global::look_up::look_up(core.clone()));
     core.env.spawn(leader::upgrade::finish_upgrade(core.clone()));
     core.env.spawn(leader::upgrade::bar_older_programs(core.clone()));
     if let Some(histories) = core.histories.clone().filter(|_| core.global.objects().is_some()) {

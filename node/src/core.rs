@@ -137,7 +137,7 @@ impl Core {
             metrics.clone(),
             cluster.clone(),
             storage.clone(),
-            global.clone(),
+            (global.clone(), histories.clone()),
             logs.clone(),
         ));
         let remote_tasks = Arc::new(RemoteTasks::new(env.clone(), limits, transfers.clone()));

@@ -4,13 +4,16 @@
 //! - [`upload`]: uploads a local copy; `retries`: decides when a failed upload is repeated;
 //! - `schedule`: the background uploads that have to wait;
 //! - [`history`]: the requests of a history, which stores patches instead of whole versions;
+//! - `lookups`: the versions that only a history has; `backups`: the stored backups of the metadata;
 //! - [`salvage`]: reads what a former cluster left in global storage; `holds`: keeps that cluster from deleting it.
 //!
 //! The order of writes is bytes, block table, manifest, and only then the entry in the Raft log. Only requests that
 //! ask for global storage wait for it.
 
+pub(crate) mod backups;
 pub mod history;
 pub(crate) mod holds;
+pub(crate) mod lookups;
 pub mod mark;
 mod retries;
 pub mod salvage;
@@ -37,6 +40,7 @@ use crate::raft::rpc::GlobalReport;
 use crate::storage::{RENEW_BEFORE, Storage};
 use crate::support::limits::Limits;
 use crate::support::metrics::Metrics;
+use lookups::Lookups;
 use retries::Retries;
 
 /// Limit on concurrent foreground uploads, and on concurrent downloads. Each transfer holds several parts of
@@ -126,6 +130,7 @@ pub struct GlobalStorage {
     objects: Option<Arc<dyn Objects>>,
     found: watch::Sender<CheckResult>,
     inner: Mutex<UploadTable>,
+    pub(crate) lookups: Lookups,
     /// Permits for background uploads.
     pub background_uploads: Arc<Semaphore>,
     /// Permits for uploads that a request is waiting for.
@@ -177,6 +182,7 @@ impl GlobalStorage {
             foreground_uploads: Semaphore::new(TRANSFERS_MAX),
             recalls: Semaphore::new(TRANSFERS_MAX),
             objects: env.objects.clone(),
+            lookups: Lookups::new(limits.layout),
             env,
             limits,
             metrics,

@@ -9,14 +9,17 @@
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
 //! - `restarts`, `outage`, `untaken`: the facts about its earlier runs and attempts that a node needs for a take;
 //! - `drafts`: the record of its unfinished uploads;
-//! - `download`: turns a version of a history into a local copy; `aliases`: the second names of histories.
+//! - `download`: turns a version of a history into a local copy; `aliases`: the second names of histories;
+//! - `recall`: reads a version for a segment that exists; `salvage`: reads what a former cluster has written.
 
 mod aliases;
 mod download;
 mod drafts;
 mod errors;
 mod outage;
+mod recall;
 mod restarts;
+pub(crate) mod salvage;
 mod setup;
 mod source;
 mod tasks;
@@ -49,6 +52,8 @@ use drafts::DraftFile;
 pub use errors::explain;
 pub(crate) use errors::no_history;
 use outage::OutageRecord;
+pub(crate) use recall::Recall;
+pub use recall::RecallError;
 use restarts::RestartFile;
 pub use setup::{HistoryRole, HistorySetup};
 use untaken::Untaken;

@@ -66,6 +66,7 @@ use crate::cluster::Cluster;
 use crate::commit_log::Logs;
 use crate::env::{Env, Stream};
 use crate::global::GlobalStorage;
+use crate::history::Histories;
 use crate::storage::in_use::Versions;
 use crate::storage::{Storage, refusal};
 use crate::support::limits::Limits;
@@ -85,6 +86,8 @@ pub struct Transfers {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) global: Arc<GlobalStorage>,
+    /// `None` in the plain layout, or without global storage.
+    histories: Option<Arc<Histories>>,
     pub(crate) logs: Arc<Logs>,
     /// Permits for transfers that peers start: incoming pushes and outgoing loads.
     serving: Arc<Semaphore>,
@@ -117,7 +120,7 @@ impl Transfers {
         metrics: Metrics,
         cluster: Arc<Cluster>,
         storage: Arc<Storage>,
-        global: Arc<GlobalStorage>,
+        (global, histories): (Arc<GlobalStorage>, Option<Arc<Histories>>),
         logs: Arc<Logs>,
     ) -> Self {
         Self {
@@ -130,6 +133,7 @@ impl Transfers {
             cluster,
             storage,
             global,
+            histories,
             logs,
             serving: Arc::new(Semaphore::new(limits.transfers)),
             pushing: Semaphore::new(limits.transfers),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_store::id::{NodeId, SegmentId};
+use cairn_store::id::{NodeId, SegmentId, TierId};
 use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::node::{Member, Role};
@@ -61,16 +61,22 @@ fn rule_in(state: &State, rule: repair::Rule) -> repair::Rule {
 
 /// Returns all repair steps for one segment.
 pub fn repairs_of(state: &State, after: Duration, segment: SegmentId) -> Vec<Step> {
+    steps_of(state, after, segment, repair::Rule::default())
+}
+
+fn steps_of(state: &State, after: Duration, segment: SegmentId, rule: repair::Rule) -> Vec<Step> {
     let busy = state.surplus_in_upload(segment).into_iter().collect();
-    let rule = rule_in(state, repair::Rule { most: usize::MAX, busy, ..repair::Rule::default() });
+    let rule = rule_in(state, repair::Rule { most: usize::MAX, busy, ..rule });
     repair::plan(&sites(state, after), state.segments.get(&segment).map(Arc::as_ref), &rule).steps
 }
 
-/// Returns whether `state` still calls for the same kind of step.
-pub fn is_still_planned(state: &State, after: Duration, step: &Step) -> bool {
+/// Returns whether `state` still calls for the same kind of step. `history` is the storage whose history has the version.
+pub fn is_still_planned(state: &State, after: Duration, step: &Step, history: Option<TierId>) -> bool {
     let Some(segment) = state.segments.get(&step.case().segment) else { return false };
     let sites = sites(state, after);
-    repairs_of(state, after, segment.id).iter().any(|now| match (now, step) {
+    let histories = history.map(|tier| ((segment.id, step.case().version), tier)).into_iter().collect();
+    let rule = repair::Rule { histories, ..repair::Rule::default() };
+    steps_of(state, after, segment.id, rule).iter().any(|now| match (now, step) {
         (Step::Make { of, to: best }, Step::Make { of: then, to }) => {
             let Some(record) = segment.versions.get(&then.version) else { return false };
             let takes = |site: &repair::Site| {

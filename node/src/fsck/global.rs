@@ -5,18 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
+use cairn_node_history::format::flaw::Flaw;
+use cairn_node_history::format::secrets::Secrets;
+use cairn_node_history::{ALIAS_FOLDER, FOLDER as HISTORY_FOLDER};
 use cairn_store::archive::key::{Key, MARK, Part, Stem, backups, folder};
 use cairn_store::archive::manifest::{MANIFEST_BYTES_MAX, Manifest};
 use cairn_store::digest::{BLOCK_BYTES, BlockTable, table_len};
 use cairn_store::id::ClusterId;
-use cairn_store::meta::{Backup, BackupError, State};
+use cairn_store::meta::{BackupError, State};
 use cairn_store::segment::{CopyState, Segment, Standing, Version, VersionRecord};
 use futures::TryStreamExt;
 use futures::future::LocalBoxFuture;
 use serde::Serialize;
 
 use super::{Finding, OnFinding, What};
-use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
+use crate::env::{ObjectError, Objects, PART_BYTES};
+use crate::global::backups::{StoredBackup, Unusable};
 use crate::global::mark::{self, MARK_BYTES_MAX};
 use crate::global::{StoredParts, holds};
 
@@ -24,7 +28,9 @@ const AGAIN: &str = "archive the version again, if a node has an intact copy";
 const ONLY_LOADED: &str = "detect it when the object is next loaded, and then archive the version again";
 const UNSEEN: &str = "not detect it: delete this manifest by hand to have the version archived again";
 const SKIPPED: &str = "delete it when newer backups replace it (global.backups); `cairn global backup` skips it";
+const EXPIRED: &str = "delete it when newer backups replace it (global.backups)";
 const NEVER: &str = "leave it alone";
+const ON_REPAIR: &str = "read a history only when a version has no other copy";
 const LATER: &str = "remove it an hour of log time after first finding it, unless something refers to it by then";
 const SOON: &str = "remove it in the next sweep (global.sweep_every)";
 
@@ -48,10 +54,12 @@ pub struct GlobalSummary {
 /// Compares the cluster's data in global storage with `state`. `moved` receives the number of newly read bytes.
 ///
 /// # Errors
-/// The store is unreachable or is not initialised as global storage.
+/// The store is unreachable or is not initialised as global storage. If `secrets` cannot open the newest backup, the
+/// error has the kind [`io::ErrorKind::InvalidInput`].
 pub fn check<'a>(
     state: &'a State,
     objects: &'a dyn Objects,
+    secrets: &'a Secrets,
     report: &'a mut OnFinding<'_>,
     moved: &'a mut dyn FnMut(u64),
 ) -> LocalBoxFuture<'a, io::Result<GlobalSummary>> {
@@ -73,7 +81,7 @@ pub fn check<'a>(
         }
         summary.manifests =
             there.iter().filter(|(stem, found)| stem.cluster == cluster && found.manifest).count() as u64;
-        summary.backups = check_backups(objects, cluster, report, moved).await?;
+        summary.backups = check_backups(objects, cluster, secrets, report, moved).await?;
         for (id, archive) in &state.archives {
             let Some(segment) = state.segments.get(id) else { continue };
             for (version, object) in &archive.objects {
@@ -120,10 +128,14 @@ pub fn check<'a>(
             report(Finding::note(What::Object, Path::new(&key), problem, will));
         }
         let others = objects.folders().await.map_err(io::Error::other)?;
-        for other in
-            others.iter().filter(|name| name.parse().map_or(*name != holds::FOLDER, |id| !clusters.contains(&id)))
-        {
-            report(Finding::note(What::Object, Path::new(other), "it does not belong to this cluster", NEVER));
+        for other in &others {
+            let (problem, will) = match other.as_str() {
+                holds::FOLDER | ALIAS_FOLDER => continue,
+                HISTORY_FOLDER => ("the histories were not checked: run `cairn global verify URL`", ON_REPAIR),
+                name if name.parse().is_ok_and(|id| clusters.contains(&id)) => continue,
+                _ => ("it does not belong to this cluster", NEVER),
+            };
+            report(Finding::note(What::Object, Path::new(other), problem, will));
         }
         Ok(summary)
     })
@@ -153,12 +165,12 @@ async fn list(
 async fn check_backups(
     objects: &dyn Objects,
     cluster: ClusterId,
+    secrets: &Secrets,
     report: &mut OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<u64> {
-    let mut kept = objects.list(&backups(cluster)).try_collect::<Vec<_>>().await.map_err(io::Error::other)?;
-    kept.retain(|one| matches!(one.key.parse(), Ok(Key::Backup(..))));
-    kept.sort_by(|a, b| a.key.cmp(&b.key));
+    let listed = objects.list(&backups(cluster)).try_collect().await.map_err(io::Error::other)?;
+    let kept = StoredBackup::among(listed);
     for one in &kept {
         let bytes = match read_whole(objects, one, moved).await {
             Ok(bytes) => bytes,
@@ -167,9 +179,16 @@ async fn check_backups(
             Err(error) => return Err(io::Error::other(error)),
         };
         let path = Path::new(&one.key);
-        match Backup::read(&mut bytes.as_slice()) {
+        match one.decode(&bytes, secrets) {
             Ok(_) => {}
-            Err(error @ BackupError::Newer(_)) => report(Finding::note(What::Object, path, error, SKIPPED)),
+            Err(Unusable::Key(flaw)) if kept.last() == Some(one) => {
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("the backup {} {flaw}", one.key)));
+            }
+            // The key has been replaced since.
+            Err(error @ Unusable::Key(_)) => report(Finding::note(What::Object, path, error, EXPIRED)),
+            Err(error @ (Unusable::Content(BackupError::Newer(_)) | Unusable::Envelope(Flaw::Newer(_)))) => {
+                report(Finding::note(What::Object, path, error, SKIPPED));
+            }
             Err(error) => report(Finding::bad(What::Object, path, error, SKIPPED)),
         }
     }
@@ -177,7 +196,11 @@ async fn check_backups(
 }
 
 /// Reads an object into memory, one part at a time.
-async fn read_whole(objects: &dyn Objects, one: &Listed, moved: &mut dyn FnMut(u64)) -> Result<Vec<u8>, ObjectError> {
+async fn read_whole(
+    objects: &dyn Objects,
+    one: &StoredBackup,
+    moved: &mut dyn FnMut(u64),
+) -> Result<Vec<u8>, ObjectError> {
     let mut bytes = Vec::new();
     for offset in (0..one.size).step_by(PART_BYTES) {
         let part = objects.read(&one.key, offset..one.size.min(offset.saturating_add(PART_BYTES as u64))).await?;

@@ -3,29 +3,38 @@
 use std::collections::BTreeSet;
 
 use cairn_client_protocol::api::{Code, Error};
+use cairn_node_history::format::flaw::Flaw;
+use cairn_node_history::format::secrets::Secrets;
 use cairn_store::archive::key::{Key, Part, Stem, backups, folder};
 use cairn_store::archive::manifest::{MANIFEST_BYTES_MAX, Manifest};
 use cairn_store::id::ClusterId;
+use cairn_store::meta::Backup;
 use cairn_store::meta::salvage::{Salvage, salvage};
-use cairn_store::meta::{Backup, BackupError};
 use futures::{StreamExt, TryStreamExt};
 
+use super::backups::{StoredBackup, Unusable};
 use super::{GlobalError, GlobalStorage, call};
 use crate::env::{Listed, Objects, PART_BYTES};
 
 /// Number of manifests that are read concurrently.
 const CONCURRENT_READS: usize = 64;
 
-/// Returns `named`, or else the only other cluster that has data in global storage.
+/// Returns `named`, or else the only other cluster that has a directory in global storage or is among the `writers`.
 ///
 /// # Errors
 /// Global storage is unreachable, or no cluster was named and there is not exactly one candidate.
-pub async fn former(global: &GlobalStorage, named: Option<ClusterId>) -> Result<ClusterId, Error> {
+pub async fn former(
+    global: &GlobalStorage,
+    named: Option<ClusterId>,
+    mut writers: BTreeSet<ClusterId>,
+) -> Result<ClusterId, Error> {
     global.readable().map_err(unavailable)?;
     if let Some(named) = named {
         return Ok(named);
     }
-    match other_clusters(global).await.map_err(unavailable)?.as_slice() {
+    writers.extend(other_clusters(global).await.map_err(unavailable)?);
+    writers.remove(&global.cluster.id());
+    match Vec::from_iter(writers).as_slice() {
         [one] => Ok(*one),
         [] => Err(Error::new(Code::NotFound, "global storage holds no data of another cluster")
             .hint("check with `cairn global status` that this is the right global storage")),
@@ -128,42 +137,67 @@ pub(crate) async fn read_manifest(
 /// Returns the newest intact backup of a cluster's metadata. It is held in memory, like a node's own state.
 ///
 /// # Errors
-/// Global storage is unreachable or has no intact backup.
-pub async fn newest_backup(global: &GlobalStorage, cluster: ClusterId) -> Result<Backup, Error> {
+/// Global storage is unreachable or has no intact backup, or `secrets` cannot open the newest.
+pub async fn newest_backup(global: &GlobalStorage, cluster: ClusterId, secrets: &Secrets) -> Result<Backup, Error> {
     let (objects, _) = global.readable().map_err(unavailable)?;
     let listed =
         call(&global.env, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await.map_err(unavailable)?;
-    let keys = listed.into_iter().filter(|one| matches!(one.key.parse(), Ok(Key::Backup(..))));
-    let mut keys: Vec<Listed> = keys.collect();
-    keys.sort_by(|a, b| b.key.cmp(&a.key));
-    for one in keys {
-        match read_backup(global, &*objects, &one).await? {
+    let mut stored = StoredBackup::among(listed);
+    // Every writer of the storage can forge a plain backup, so it never displaces a sealed one in this layout.
+    if !global.limits.layout.has_objects() && stored.iter().any(|backup| backup.is_sealed) {
+        if let Some(plain) = stored.last().filter(|newest| !newest.is_sealed) {
+            tracing::warn!(key = %plain.key, "ignoring a newer backup without encryption, because global.layout is history");
+        }
+        stored.retain(|backup| backup.is_sealed);
+    }
+    for one in stored.into_iter().rev() {
+        let key = one.key.clone();
+        match read_backup(global, &*objects, one, secrets.clone()).await? {
             Ok(backup) => return Ok(backup),
-            Err(error) => {
-                tracing::warn!(key = %one.key, %error, "skipping an unusable backup and trying an older one")
-            }
+            // An older backup would silently lose the changes since.
+            Err(Unusable::Key(flaw)) => return Err(wrong_key(&format!("the backup {key}"), flaw)),
+            Err(error) => tracing::warn!(%key, %error, "skipping an unusable backup and trying an older one"),
         }
     }
     Err(Error::new(Code::NotFound, format!("cluster {cluster} has no intact backup in global storage"))
-        .hint("recover from its manifests alone with `cairn global adopt`"))
+        .hint("recover from its manifests and histories alone with `cairn global adopt`"))
+}
+
+/// Returns the error for an object that this node's `global.key` cannot open.
+pub(crate) fn wrong_key(object: &str, flaw: Flaw) -> Error {
+    let hint = match flaw {
+        Flaw::Unencrypted => {
+            "if the former cluster had no key, set global.key to \"none\"; otherwise delete this object, which may be forged"
+        }
+        _ => {
+            "set global.layout to \"history\" and global.key to the former cluster's key file, and restart this node"
+        }
+    };
+    Error::new(Code::Conflict, format!("{object} {flaw}")).hint(hint)
 }
 
 /// Reads one backup. The inner error means that it cannot be decoded.
 async fn read_backup(
     global: &GlobalStorage,
     objects: &dyn Objects,
-    newest: &Listed,
-) -> Result<Result<Backup, BackupError>, Error> {
+    stored: StoredBackup,
+    secrets: Secrets,
+) -> Result<Result<Backup, Unusable>, Error> {
     let (mut bytes, mut offset) = (Vec::new(), 0);
-    while offset < newest.size {
-        let end = newest.size.min(offset.saturating_add(PART_BYTES as u64));
+    while offset < stored.size {
+        let end = stored.size.min(offset.saturating_add(PART_BYTES as u64));
         bytes.extend_from_slice(
-            &call(&global.env, objects.read(&newest.key, offset..end)).await.map_err(unavailable)?,
+            &call(&global.env, objects.read(&stored.key, offset..end)).await.map_err(unavailable)?,
         );
         offset = end;
     }
-    let read = global.env.blocking(move || Backup::read(&mut bytes.as_slice())).await;
+    let read = global.env.blocking(move || stored.decode(&bytes, &secrets)).await;
     read.map_err(|e| Error::unavailable(e.to_string()))
+}
+
+/// Adds versions to those that the last [`from_manifests`] has left out.
+pub(crate) fn count_skipped(global: &GlobalStorage, versions: u64) {
+    global.lock().skipped_versions += versions;
 }
 
 pub(crate) fn unavailable(error: GlobalError) -> Error {

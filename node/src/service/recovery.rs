@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use cairn_client_protocol::api::{Adopted, Adoption, Code, Error, LEFTOVERS_MAX, Loss, Recovery};
 use cairn_store::id::NodeId;
-use cairn_store::meta::{Command, Rejection, State};
+use cairn_store::meta::{Command, Phase, Rejection, State};
 use futures::StreamExt;
 
 use super::Service;
+use crate::core::Core;
 use crate::global::holds;
+use crate::global::lookups::InHistory;
 use crate::raft::rpc;
 
 /// Time-out for a member's report on its adopted copies.
@@ -47,8 +49,8 @@ impl Service {
         });
         let reports: Vec<(NodeId, Option<Adopted>)> =
             futures::stream::iter(asked).buffered(CONCURRENT_REQUESTS).collect().await;
-        let scanned = state.clone();
-        let (missing, first_missing, thin) = self.blocking(move || count_losses(&scanned)).await?;
+        let (node, scanned) = (core.clone(), state.clone());
+        let (missing, first_missing, thin) = self.blocking(move || count_losses(&node, &scanned)).await??;
         let each = LEFTOVERS_MAX / reports.len().max(1);
         let nodes = reports.into_iter().filter_map(|(node, mut said)| {
             let node = state.name_of(node)?.clone();
@@ -75,11 +77,19 @@ impl Service {
 
 /// Returns the number of versions without a good copy on a node or in global storage, the first of those versions,
 /// and the number of under-replicated versions.
-fn count_losses(state: &State) -> (u64, Vec<Loss>, u64) {
+///
+/// # Errors
+/// This node is still looking versions up in their histories. The client retries.
+fn count_losses(core: &Core, state: &State) -> Result<(u64, Vec<Loss>, u64), Error> {
     let (mut missing, mut first, mut thin) = (0, Vec::new(), 0);
+    let lookups = &core.global.lookups;
+    let mut pending = 0;
     for segment in state.segments.values() {
         for (version, record) in &segment.versions {
-            if record.durable().next().is_none() && !state.is_archived(segment.id, *version) {
+            let key = (segment.id, *version);
+            let is_held = record.durable().next().is_some() || state.is_archived(segment.id, *version);
+            if !is_held && lookups.in_history(state, key) != InHistory::Yes {
+                pending += u64::from(lookups.last(key).is_none());
                 missing += 1;
                 if first.len() < LEFTOVERS_MAX {
                     first.push(Loss { name: segment.name.clone(), version: *version, size: record.size });
@@ -89,7 +99,12 @@ fn count_losses(state: &State) -> (u64, Vec<Loss>, u64) {
             }
         }
     }
-    (missing, first, thin)
+    let is_looking = core.histories.is_some() && core.global.readable().is_ok();
+    if pending > 0 && is_looking && state.phase() == Some(Phase::Adopting) {
+        let message = format!("{pending} versions have not been looked up in their histories yet");
+        return Err(Error::unavailable(message).hint("repeat the command"));
+    }
+    Ok((missing, first, thin))
 }
 
 fn refused(rejection: &Rejection) -> Error {

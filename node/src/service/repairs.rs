@@ -12,6 +12,7 @@ use cairn_store::segment::Version;
 
 use super::Service;
 use crate::cluster::planning::{deferred, shortfall, survey};
+use crate::core::Core;
 use crate::raft::rpc;
 
 /// Time-out for the leader's list of running repairs.
@@ -27,9 +28,9 @@ impl Service {
         let state = core.cluster.read(self.deadline(wait)).await?.state;
         // If the leader does not reply, no repair is shown as running.
         let running = self.running_repairs().await.unwrap_or_default();
-        let after = core.limits.repair_after;
+        let core = core.clone();
         self.blocking(move || {
-            let mut repairs = describe(&state, after);
+            let mut repairs = describe(&core, &state);
             mark_running(&mut repairs, &state, &running);
             repairs
         })
@@ -48,8 +49,10 @@ impl Service {
 }
 
 /// Lists the repairs that `state` calls for. A repair that waits for `repair.after` is planned, without a node.
-pub fn describe(state: &State, after: Duration) -> Repairs {
-    let plan = survey(state, after, &Rule { most: REPAIRS_MAX, ..Rule::default() });
+pub fn describe(core: &Core, state: &State) -> Repairs {
+    let after = core.limits.repair_after;
+    let histories = core.global.lookups.sources(state);
+    let plan = survey(state, after, &Rule { most: REPAIRS_MAX, histories, ..Rule::default() });
     let node = |id| state.name_of(id).cloned();
     let steps = plan.steps.iter().filter_map(|step| {
         let of = step.case();

@@ -17,6 +17,7 @@ use crate::cluster::planning::{backlog, deferral, deferred, unarchived_for};
 use crate::core::Core;
 use crate::core::census::Census;
 use crate::core::survey::{Finding, Survey, SurveyCache};
+use crate::global::lookups::{InHistory, Lookups};
 
 /// Number of unsettled segments up to which every request gets a new survey.
 const EXACT_SEGMENTS_MAX: usize = 1000;
@@ -98,14 +99,14 @@ fn examine(core: &Core, unsettled: &State) -> Survey {
     let segments = || unsettled.segments.values();
     let mut census = Census::of(unsettled, core.env.clock.wall());
     census.replicated += unsettled.names.len().saturating_sub(unsettled.segments.len()) as u64;
-    let (findings, unreadable) = findings(unsettled, after);
+    let (findings, unreadable) = findings(unsettled, after, &core.global.lookups);
     let rule = core.global.archive_rule(unsettled, false);
     let lacking = segments().filter(|segment| unsettled.lacks_copies(segment));
     Survey {
         census,
         findings,
         unreadable,
-        repairs: repairs::describe(unsettled, after),
+        repairs: repairs::describe(core, unsettled),
         backlog: if unsettled.tiers.is_empty() { Plan::default() } else { backlog(unsettled, &rule) },
         unarchived_for: unarchived_for(unsettled, &rule, core.env.clock.wall()).unwrap_or_default(),
         lost_objects: segments().map(|segment| lost_objects(unsettled, segment)).sum(),
@@ -115,9 +116,11 @@ fn examine(core: &Core, unsettled: &State) -> Survey {
 }
 
 /// Returns [`Survey::findings`] and [`Survey::unreadable`]. They cover all versions, because an older one may be pinned.
-fn findings(state: &State, after: Duration) -> (Vec<Finding>, u64) {
+fn findings(state: &State, after: Duration, lookups: &Lookups) -> (Vec<Finding>, u64) {
     let mut lost = Finding::new("under-replicated, and no good copy is left");
     let mut archived = Finding::new("under-replicated, and only global storage has a good copy");
+    let mut unknown =
+        Finding::new("under-replicated, and this node cannot tell yet whether a history has a good copy");
     let mut lacking = Finding::new("under-replicated");
     let mut offline = Finding::new("no live copy, because every holder is down");
     let mut corrupt = Finding::new("corrupt");
@@ -128,11 +131,19 @@ fn findings(state: &State, after: Duration) -> (Vec<Finding>, u64) {
         for (version, record) in &segment.versions {
             let item = || format!("version {version} of {}", segment.name);
             let has_holder = record.durable().next().is_some();
-            if !record.durable().any(|copy| state.is_up(copy.node)) && !state.is_archived(segment.id, *version) {
-                unreadable += 1;
-                if has_holder { offline.add(item) } else { lost.add(item) }
-            } else if !has_holder {
-                archived.add(item);
+            if !record.durable().any(|copy| state.is_up(copy.node)) {
+                let stored = match state.is_archived(segment.id, *version) {
+                    true => InHistory::Yes,
+                    false => lookups.in_history(state, (segment.id, *version)),
+                };
+                unreadable += u64::from(stored != InHistory::Yes);
+                match (stored, has_holder) {
+                    (InHistory::Yes, true) => {}
+                    (InHistory::Yes, false) => archived.add(item),
+                    (_, true) => offline.add(item),
+                    (InHistory::Unknown, false) => unknown.add(item),
+                    (InHistory::No, false) => lost.add(item),
+                }
             }
             if has_holder && state.lacking_copies(segment, record) > 0 {
                 lacking.add(item);
@@ -147,5 +158,5 @@ fn findings(state: &State, after: Duration) -> (Vec<Finding>, u64) {
     for (segment, version, _) in deferred(state, after) {
         waiting.add(|| format!("version {version} of {}", segment.name));
     }
-    (vec![lost, archived, lacking, offline, corrupt, missing, waiting], unreadable)
+    (vec![lost, unknown, archived, lacking, offline, corrupt, missing, waiting], unreadable)
 }

@@ -2,7 +2,9 @@
 
 use cairn_client_protocol::api::{Code, Error, WAIT_MAX};
 use cairn_client_protocol::wire::{AskBackup, BackupAnswer, BackupOf, Kind, RefusalCode, WireError};
+use cairn_node_history::format::secrets::Secrets;
 use cairn_store::access::{Names, Right};
+use cairn_store::id::ClusterId;
 use cairn_store::level::Level;
 use cairn_store::meta::{Backup, Phase};
 
@@ -11,6 +13,7 @@ use crate::access::gate::caller::Caller;
 use crate::cluster::framing;
 use crate::env::Stream;
 use crate::global::salvage;
+use crate::history::salvage::Heads;
 use crate::storage::refusal;
 
 /// Serves one backup request. A backup of this cluster includes everything committed before the request. It is sent
@@ -69,21 +72,54 @@ async fn find(transfers: &Transfers, ask: AskBackup) -> Result<Backup, Error> {
             }
             Ok(Backup { taken: transfers.env.clock.wall(), state })
         }
-        BackupOf::Stored(named) => {
-            let cluster = salvage::former(&transfers.global, named).await?;
-            let stored = salvage::newest_backup(&transfers.global, cluster).await?;
-            Ok(salvage::from_manifests(&transfers.global, cluster).await?.over(stored))
+        BackupOf::Stored(named) => Box::pin(stored(transfers, named)).await,
+        BackupOf::Manifests(named) => Box::pin(rebuilt(transfers, named)).await,
+    }
+}
+
+/// Returns a former cluster's newest backup, with the versions that it has uploaded since.
+async fn stored(transfers: &Transfers, named: Option<ClusterId>) -> Result<Backup, Error> {
+    let (cluster, heads) = former(transfers, named).await?;
+    let secrets = transfers.histories.as_ref().map_or(Secrets::UNENCRYPTED, |it| it.setup.secrets.clone());
+    let stored = salvage::newest_backup(&transfers.global, cluster, &secrets).await?;
+    let taken = stored.taken;
+    let backup = salvage::from_manifests(&transfers.global, cluster).await?.over(stored);
+    match heads {
+        Some(heads) => heads.merge(backup, Some(taken)).await,
+        None => Ok(backup),
+    }
+}
+
+/// Returns a backup that has only the versions which a former cluster has uploaded.
+async fn rebuilt(transfers: &Transfers, named: Option<ClusterId>) -> Result<Backup, Error> {
+    let (cluster, heads) = former(transfers, named).await?;
+    let mut backup = salvage::from_manifests(&transfers.global, cluster).await?.backup;
+    let key_error = heads.as_ref().and_then(Heads::key_error);
+    let hint = match heads {
+        Some(heads) => {
+            backup = heads.merge(backup, None).await?;
+            "see `cairn global status`, and docs/global-storage.md"
         }
-        BackupOf::Manifests(named) => {
-            let cluster = salvage::former(&transfers.global, named).await?;
-            let salvage = salvage::from_manifests(&transfers.global, cluster).await?;
-            if salvage.backup.state.segments.is_empty() {
-                let none = format!("cluster {cluster} has no intact manifest in global storage");
-                return Err(
-                    Error::new(Code::NotFound, none).hint("see `cairn global status`, and docs/global-storage.md")
-                );
-            }
-            Ok(salvage.backup)
-        }
+        None => "if it has written histories, set global.layout and global.key; see docs/global-storage.md",
+    };
+    if backup.state.segments.is_empty() {
+        let none = format!("cluster {cluster} has no intact manifest in global storage");
+        return Err(key_error.unwrap_or_else(|| Error::new(Code::NotFound, none).hint(hint)));
+    }
+    Ok(backup)
+}
+
+/// Returns the cluster to restore, and the heads of all histories if this node reads any.
+async fn former(transfers: &Transfers, named: Option<ClusterId>) -> Result<(ClusterId, Option<Heads<'_>>), Error> {
+    transfers.global.readable().map_err(salvage::unavailable)?;
+    let heads = match &transfers.histories {
+        Some(histories) => Some(Heads::read(histories).await?),
+        None => None,
+    };
+    let writers = heads.as_ref().map(Heads::clusters).unwrap_or_default();
+    match salvage::former(&transfers.global, named, writers).await {
+        Ok(cluster) => Ok((cluster, heads)),
+        Err(none) if none.code == Code::NotFound => Err(heads.and_then(|heads| heads.key_error()).unwrap_or(none)),
+        Err(error) => Err(error),
     }
 }

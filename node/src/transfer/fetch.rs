@@ -404,13 +404,13 @@ impl Fetch<'_> {
     async fn publish(&self, incoming: &Incoming<'_>, mut sources: Vec<Delivered>) -> Result<Obtained, Error> {
         let cluster = &self.transfers.cluster;
         crash_point!("load.pulled");
-        let describe = |table| self.toc_of(incoming.copy, table);
+        let describe = |table| self.toc_of(incoming.copy(), table);
         let receipt = incoming.publish(describe).await.map_err(|e| disk_failed(self.transfers, &e))?;
         crash_point!("load.published");
         if incoming.reused() > 0 {
             add_delivered(&mut sources, Some(cluster.me()), incoming.reused());
         }
-        Ok(Obtained { copy: incoming.copy, receipt: Some(receipt), sources, replaces: false })
+        Ok(Obtained { copy: incoming.copy(), receipt: Some(receipt), sources, replaces: false })
     }
 }
 

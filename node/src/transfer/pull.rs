@@ -2,9 +2,10 @@
 //!
 //! A large copy consists of several *parts*, so that several holders can send concurrently.
 //!
-//! - `download`: takes the blocks from global storage instead.
+//! - `download`: takes the blocks from an object in global storage instead; `restore`: from a history.
 
 mod download;
+mod restore;
 
 use std::io;
 use std::ops::Range;
@@ -29,6 +30,7 @@ use super::small::Small;
 use crate::cluster::links::LinkError;
 use crate::env::{ObjectError, Pace, PayloadLimits, Stream};
 use crate::global::GlobalError;
+use crate::history::RecallError;
 use crate::storage::Room;
 use crate::support::jobs::Meter;
 
@@ -56,6 +58,9 @@ pub enum PullError {
     /// The read from global storage failed.
     #[error("{0}")]
     Global(#[from] GlobalError),
+    /// The read from a history failed.
+    #[error("{0}")]
+    History(#[from] RecallError),
 }
 
 impl PullError {
@@ -91,8 +96,8 @@ pub struct Wanted {
 pub struct Incoming<'a> {
     transfers: &'a Transfers,
     wanted: Wanted,
-    /// The id of the future copy.
-    pub copy: CopyId,
+    /// The id of the file that the parts write.
+    copy: CopyId,
     /// The progress of the copy.
     pub meter: Arc<Meter>,
     parts: Vec<PartialCopy<Comparing>>,
@@ -103,6 +108,8 @@ pub struct Incoming<'a> {
     is_paused: Arc<AtomicBool>,
     /// A small copy that a holder has sent. It has no file until it is published.
     small: OnceCell<Small>,
+    /// The synced copy that a history has delivered while no source had sent a block table.
+    restored: OnceCell<(CopyId, BlockTable, Room)>,
 }
 
 impl<'a> Incoming<'a> {
@@ -139,7 +146,13 @@ impl<'a> Incoming<'a> {
             is_base_damaged,
             is_paused,
             small: OnceCell::new(),
+            restored: OnceCell::new(),
         }
+    }
+
+    /// Returns the id of the complete copy.
+    pub fn copy(&self) -> CopyId {
+        self.restored.get().map_or(self.copy, |(copy, ..)| *copy)
     }
 
     /// Returns the number of bytes that were taken from an earlier version.
@@ -313,6 +326,9 @@ impl<'a> Incoming<'a> {
         if let Some(Small { bytes, holes, table }) = self.small.get().cloned() {
             return self.transfers.storage.store_small(SmallCopy { toc: describe(table), holes, bytes }).await;
         }
+        if let Some((_, table, _)) = self.restored.get() {
+            return self.transfers.storage.publish(describe(table.clone())).await;
+        }
         let (table, _) = self.created.get().ok_or_else(|| io::Error::other("the copy has no block table"))?;
         for part in &self.parts {
             part.sync(self.transfers).await?;
@@ -323,7 +339,7 @@ impl<'a> Incoming<'a> {
 
     /// Deletes the unfinished copy.
     pub async fn discard(self) {
-        let (transfers, copy) = (self.transfers, self.copy);
+        let (transfers, copy) = (self.transfers, self.copy());
         drop(self);
         transfers.storage.discard(copy).await;
     }

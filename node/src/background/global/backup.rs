@@ -1,26 +1,35 @@
 //! Uploads backups of the cluster's metadata to global storage and deletes the oldest ones.
+//!
+//! In the layout `history`, a backup is sealed with `global.key`. The other layouts store the versions themselves without
+//! encryption, and their backups stay readable without a key and for earlier releases.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use cairn_node_history::format::document;
+use cairn_node_history::host::Host;
 use cairn_store::archive::key::{Key, backups};
 use cairn_store::crash_point;
 use cairn_store::meta::{Backup, Phase};
 use cairn_store::record::RecordError;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 
 use crate::core::Core;
-use crate::env::{Listed, ObjectError, Objects, PART_BYTES};
+use crate::env::{Env, Listed, ObjectError, Objects, PART_BYTES};
+use crate::global::backups::{StoredBackup, sealed_key};
+use crate::global::history::HistoryHost;
 use crate::global::{GlobalError, call};
+use crate::history::{HistoryRole, HistorySetup};
 
 /// Maximum delay of the first backup, so that a node that restarts often still takes backups.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Takes periodic backups until the node stops.
 pub async fn back_up(core: Arc<Core>) {
-    // A backup is not encrypted, and would show the labels and attributes that a history hides.
-    let Some(objects) = core.global.objects().filter(|_| core.limits.layout.has_objects()) else { return };
+    // The node of one machine is rebuilt from its histories.
+    let is_member = core.histories.as_ref().is_none_or(|histories| histories.setup.role == HistoryRole::Member);
+    let Some(objects) = core.global.objects().filter(|_| is_member) else { return };
     let mut due = core.env.clock.now() + core.limits.backup_every.min(FIRST_DELAY_MAX);
     while !core.stop.is_set() {
         core.env.rest(core.limits.work).await;
@@ -44,14 +53,23 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), GlobalError
         return Ok(());
     }
     let listed = call(&core.env, objects.list(&backups(cluster)).try_collect::<Vec<Listed>>()).await?;
-    let ours = |key: &String| matches!(key.parse(), Ok(Key::Backup(..)));
-    let mut kept: Vec<String> = listed.into_iter().map(|one| one.key).filter(ours).collect();
-    kept.sort_unstable();
-    let key = Key::Backup(cluster, state.revision).to_string();
-    if kept.last() != Some(&key) {
+    let stored = StoredBackup::among(listed);
+    let is_sealed = !core.limits.layout.has_objects();
+    let is_current = stored.last().is_some_and(|last| (last.revision, last.is_sealed) == (state.revision, is_sealed));
+    let mut kept = Vec::from_iter(stored.into_iter().map(|backup| backup.key));
+    if !is_current {
+        let revision = state.revision;
         let backup = Backup { taken: core.env.clock.wall(), state };
-        send(core, objects, &key, backup).await?;
+        let key = if is_sealed {
+            let setup = &core.histories.as_ref().ok_or(GlobalError::Absent)?.setup;
+            let key = sealed_key(cluster, revision, core.env.rng.next());
+            send_sealed(&core.env, setup, &key, backup).await.map(|()| key)?
+        } else {
+            let key = Key::Backup(cluster, revision).to_string();
+            send(core, objects, &key, backup).await.map(|()| key)?
+        };
         tracing::info!(%key, "backed up the metadata to global storage");
+        kept.retain(|older| *older != key);
         kept.push(key);
     }
     let surplus = kept.len().saturating_sub(core.limits.backups);
@@ -64,7 +82,19 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), GlobalError
     Ok(())
 }
 
-/// Uploads a backup, one part at a time.
+/// Compresses and seals a backup in memory, and uploads it.
+async fn send_sealed(env: &Env, setup: &HistorySetup, key: &str, backup: Backup) -> Result<(), GlobalError> {
+    let Env { clock, rng, spawn, .. } = env.clone();
+    let host = HistoryHost { objects: setup.objects.clone(), clock, rng, spawn };
+    let (secrets, sealed_as, salt) = (setup.secrets.clone(), key.to_owned(), host.random());
+    let records = backup.records().map(|record| record.map_err(std::io::Error::other));
+    let sealed = env.blocking(move || document::seal(&secrets, &sealed_as, salt, records)).await;
+    let sealed = Bytes::from(sealed.flatten().map_err(|e| failed(&e))?);
+    let size = sealed.len() as u64;
+    host.put(key, size, futures::stream::iter([Ok(sealed)]).boxed()).await.map_err(|e| failed(&e))
+}
+
+/// Uploads a plain backup, one part at a time.
 async fn send(core: &Core, objects: &dyn Objects, key: &str, backup: Backup) -> Result<(), GlobalError> {
     // Encode once to get the size. The state is an immutable clone, so the second pass yields the same bytes.
     let counted = backup.clone();

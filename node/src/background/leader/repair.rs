@@ -10,7 +10,7 @@ use std::time::Duration;
 use cairn_client_protocol::api::Error;
 use cairn_store::id::CopyId;
 use cairn_store::meta::{Command, State};
-use cairn_store::plan::repair::{Case, Step};
+use cairn_store::plan::repair::{Case, Rule, Step};
 
 use crate::cluster::planning::{is_still_planned, repairs_of, survey};
 use crate::core::Core;
@@ -58,7 +58,9 @@ impl Queue {
         let now = core.env.clock.now();
         if now >= self.due {
             let (state, after, rule) = (core.now().state, core.limits.repair_after, core.repair_jobs.rule(now));
-            let Ok(found) = core.env.blocking(move || survey(&state, after, &rule)).await else { return };
+            let global = core.global.clone();
+            let plan = move || survey(&state, after, &Rule { histories: global.lookups.sources(&state), ..rule });
+            let Ok(found) = core.env.blocking(plan).await else { return };
             let planned = core.env.clock.now();
             self.steps = core.repair_jobs.settled(found.steps, planned);
             let delay = (planned.saturating_sub(now) * PLAN_DELAY_FACTOR).min(PLAN_DELAY_MAX);
@@ -86,10 +88,11 @@ impl Queue {
 
 async fn carry_out(core: &Arc<Core>, step: Step) {
     let state = core.now().state;
-    if core.cluster.leading().is_none() || !is_still_planned(&state, core.limits.repair_after, &step) {
+    let of = *step.case();
+    let history = core.global.lookups.source(&state, (of.segment, of.version));
+    if core.cluster.leading().is_none() || !is_still_planned(&state, core.limits.repair_after, &step, history) {
         return;
     }
-    let of = *step.case();
     let name = state.segments.get(&of.segment).map(|segment| segment.name.clone());
     let name = name.as_ref().map_or_else(|| of.segment.to_string(), ToString::to_string);
     match step {
@@ -170,7 +173,7 @@ async fn retire(core: &Arc<Core>, step: &Step, copy: CopyId) -> Result<bool, Err
         }
     }
     // Check the plan again: the verification may have taken hours.
-    if good.len() < of.wanted || !is_still_planned(&core.now().state, core.limits.repair_after, step) {
+    if good.len() < of.wanted || !is_still_planned(&core.now().state, core.limits.repair_after, step, None) {
         return Ok(false);
     }
     let command = Command::Retire { segment: of.segment, version: of.version, copy, stay: good };

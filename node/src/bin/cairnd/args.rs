@@ -193,6 +193,8 @@ pub(crate) struct FsckArgs {
     pub(crate) config: Option<PathBuf>,
     /// Also check global storage, reading every object. Without URL, use `global.url` from --config or from a
     /// cairnd.toml in the data directory.
+    ///
+    /// Encrypted backups need that file's `global.key`, or CAIRN_GLOBAL_KEY. For histories, use `cairn global verify`.
     #[arg(long, value_name = "URL", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     pub(crate) global: Option<String>,
 }

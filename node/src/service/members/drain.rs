@@ -39,7 +39,8 @@ impl Service {
         let foretold = || state.preview_drain(member.id).map_err(|rejection| refused(&node, &rejection));
         let asked = if foretell { foretold()? } else { state };
         let after = self.core.limits.repair_after;
-        let status = self.blocking(move || drain_status(&asked, &member, after, foretell)).await?;
+        let rule = Rule { histories: self.core.global.lookups.sources(&asked), ..Rule::default() };
+        let status = self.blocking(move || drain_status(&asked, &member, after, rule, foretell)).await?;
         // A dry run does not start the drain.
         Ok(Drain { draining: begun, ..status })
     }
@@ -59,9 +60,9 @@ pub(crate) fn refused(node: &NodeName, rejection: &Rejection) -> Error {
     }
 }
 
-fn drain_status(state: &State, member: &Member, after: Duration, is_dry_run: bool) -> Drain {
+fn drain_status(state: &State, member: &Member, after: Duration, rule: Rule, is_dry_run: bool) -> Drain {
     // A dry run must find room for every copy. A running drain is polled, and reports only its next steps.
-    let rule = Rule { most: if is_dry_run { usize::MAX } else { BLOCKS_MAX }, ..Rule::default() };
+    let rule = Rule { most: if is_dry_run { usize::MAX } else { BLOCKS_MAX }, ..rule };
     let plan = survey_of(state, after, &rule, member.id);
     let steps: BTreeMap<(SegmentId, Version), &Step> =
         plan.steps.iter().map(|step| ((step.case().segment, step.case().version), step)).collect();
@@ -172,7 +173,7 @@ mod tests {
         let mut state = State::default();
         state.members.extend([LEAVING, NodeId(2)].map(|id| (id, Arc::new(member(id)))));
         state.segments.insert(SegmentId(Uuid::nil()), Arc::new(segment()));
-        let blocks = drain_status(&state, &member(LEAVING), Duration::ZERO, true).blocks;
+        let blocks = drain_status(&state, &member(LEAVING), Duration::ZERO, Rule::default(), true).blocks;
         let stuck: Vec<_> = blocks.iter().filter(|block| block.stuck).map(|block| block.version).collect();
         assert_eq!((blocks.len(), stuck), (BLOCKS_MAX, vec![Some(Version(VERSIONS))]));
     }

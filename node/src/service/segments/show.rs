@@ -9,13 +9,15 @@ use cairn_client_protocol::api::{
     Error, ListRequest, ObjectDetail, PAGE_MAX, Replica, SegmentDetail, SegmentSummary, VersionDetail,
 };
 use cairn_client_views::Listing;
+use cairn_node_history::FOLDER;
 use cairn_store::access::{Names, Right};
 use cairn_store::archive::key::Part;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
-use cairn_store::segment::{Segment, Version, VersionRecord};
+use cairn_store::segment::{CopyState, Segment, Version, VersionRecord};
 
 use crate::cluster::planning::shortfall;
+use crate::global::lookups::{InHistory, Lookups};
 use crate::raft::View;
 use crate::service::Service;
 use crate::service::errors::{no_such_name, no_such_node};
@@ -93,7 +95,7 @@ impl Service {
             versions: segment
                 .versions
                 .iter()
-                .map(|(version, record)| detail(state, segment, *version, record))
+                .map(|(version, record)| detail(&self.core.global.lookups, state, segment, *version, record))
                 .collect(),
             replicas_wanted: head.map(|record| record.wanted),
             waiting_for: head.and_then(|record| waiting_for(state, self.core.limits.repair_after, segment, record)),
@@ -159,9 +161,25 @@ pub(crate) fn summary(state: &State, segment: &Segment) -> SegmentSummary {
     }
 }
 
-fn detail(state: &State, segment: &Segment, version: Version, record: &VersionRecord) -> VersionDetail {
+fn detail(
+    lookups: &Lookups,
+    state: &State,
+    segment: &Segment,
+    version: Version,
+    record: &VersionRecord,
+) -> VersionDetail {
     let holder = |copy: &cairn_store::segment::Copy| {
         Some(Replica { node: state.name_of(copy.node).cloned()?, state: copy.state })
+    };
+    let object = state.object_of(segment.id, version).map(|object| ObjectDetail {
+        key: object.stem(segment.id, version, record.digest).key(Part::Bytes).to_string(),
+        state: object.state,
+        published: object.published,
+    });
+    let history = || {
+        let key = format!("{FOLDER}/{}", segment.name.as_str().replace('/', "="));
+        let is_listed = lookups.in_history(state, (segment.id, version)) == InHistory::Yes;
+        is_listed.then_some(ObjectDetail { key, state: CopyState::Durable, published: true })
     };
     VersionDetail {
         version,
@@ -170,11 +188,7 @@ fn detail(state: &State, segment: &Segment, version: Version, record: &VersionRe
         created: record.created,
         pinned: record.pinned,
         holders: record.copies.iter().filter_map(holder).collect(),
-        object: state.object_of(segment.id, version).map(|object| ObjectDetail {
-            key: object.stem(segment.id, version, record.digest).key(Part::Bytes).to_string(),
-            state: object.state,
-            published: object.published,
-        }),
+        object: object.or_else(history),
     }
 }
 

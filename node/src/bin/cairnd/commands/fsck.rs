@@ -2,12 +2,14 @@
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_client_views as views;
-use cairn_node::config::Config;
+use cairn_node::config::{Config, read_secrets};
 use cairn_node::env::real::StoredObjects;
 use cairn_node::fsck::{self, Finding, GlobalSummary, Summary};
+use cairn_node_history::format::secrets::Secrets;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
@@ -62,7 +64,7 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     };
     let checked = fsck::fsck(folder.disk.dir(), &mut report, &mut moved);
     let global = match (&checked, store) {
-        (Ok(_), Some(store)) => Some(check_tier(&folder, &store, &mut report, &mut moved)),
+        (Ok(_), Some((store, secrets))) => Some(check_tier(&folder, &store, &secrets, &mut report, &mut moved)),
         _ => None,
     };
     bar.finish_and_clear();
@@ -72,8 +74,15 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
              check was aborted, and nothing was changed",
         )
     })?;
-    let hint = "check the URL, the credentials and the network; the check of the data directory has finished";
-    let global = global.transpose().map_err(|error| Failure::from(error).hint(hint))?;
+    let global = global.transpose().map_err(|error| {
+        let finished = "the check of the data directory has finished";
+        if error.kind() == io::ErrorKind::InvalidInput {
+            let hint =
+                format!("pass --config FILE with the cluster's global.key, or set CAIRN_GLOBAL_KEY; {finished}");
+            return Failure::new(error.to_string()).exit(USAGE).hint(hint);
+        }
+        Failure::from(error).hint(format!("check the URL, the credentials and the network; {finished}"))
+    })?;
     let document = FsckOutput { summary, global, findings, left_out };
     match format {
         Format::Table => table(&document, bad),
@@ -86,28 +95,37 @@ pub(crate) fn run(args: &FsckArgs, format: Format) -> Result<u8, Failure> {
     Ok(if bad { CORRUPT } else { 0 })
 }
 
-/// Opens global storage at `url` or, if that is empty, at the URL in the node's configuration.
-fn store(url: &str, dir: &Path, config: Option<&Config>) -> Result<StoredObjects, Failure> {
+/// Opens global storage at `url` or, if that is empty, at the URL in the node's configuration. Also reads its key.
+fn store(url: &str, dir: &Path, config: Option<&Config>) -> Result<(Arc<StoredObjects>, Secrets), Failure> {
     let beside = dir.join("cairnd.toml");
     let read = match config {
         None if url.is_empty() && beside.exists() => Some(Config::read(&beside, &[])?),
         _ => None,
     };
-    let configured = config.or(read.as_ref()).and_then(|config| config.global.clone());
+    let config = config.or(read.as_ref());
+    let configured = config.and_then(|config| config.global.clone());
     let configured = configured.or_else(|| std::env::var("CAIRN_GLOBAL_URL").ok());
     let url = Some(url.to_owned()).filter(|url| !url.is_empty()).or(configured).ok_or_else(|| {
         let hint = "pass --global=URL or --config FILE, or set CAIRN_GLOBAL_URL";
         Failure::new("the URL of global storage is unknown").exit(USAGE).hint(hint)
     })?;
     let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-    StoredObjects::open(&url, variables)
-        .map_err(|why| Failure::new(format!("{url} cannot be used: {why}")).exit(USAGE))
+    let store = StoredObjects::open(&url, variables)
+        .map_err(|why| Failure::new(format!("{url} cannot be used: {why}")).exit(USAGE))?;
+    let store = Arc::new(store);
+    let secrets = match (config.and_then(|config| config.history.as_ref()), std::env::var("CAIRN_GLOBAL_KEY")) {
+        (Some(history), _) => history.setup(store.clone())?.secrets,
+        (None, Ok(key)) if !key.is_empty() => read_secrets(&key, Path::new(""))?,
+        (None, _) => Secrets::UNENCRYPTED,
+    };
+    Ok((store, secrets))
 }
 
 /// Compares global storage with the newest state in the data directory.
 fn check_tier(
     folder: &Folder,
     store: &StoredObjects,
+    secrets: &Secrets,
     report: &mut fsck::OnFinding<'_>,
     moved: &mut dyn FnMut(u64),
 ) -> io::Result<GlobalSummary> {
@@ -115,7 +133,7 @@ fn check_tier(
     let newest = fsck::newest_state(folder.disk.dir(), &mut |_| {})?;
     let (state, _) = newest.ok_or_else(|| io::Error::other("the data directory has no state to compare with"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(fsck::check_tier(&state, store, report, moved))
+    runtime.block_on(fsck::check_tier(&state, store, secrets, report, moved))
 }
 
 fn table(document: &FsckOutput, bad: bool) {
