@@ -37,6 +37,7 @@ mod outages;
 mod partition;
 mod patches;
 mod power;
+mod recall;
 mod recovery;
 mod refused_save;
 mod remove_voter;
@@ -111,6 +112,7 @@ pub static ALL: &[Play] = &[
     play!(catch_up, Spec { executors: 4, disk_bytes: catch_up::DISK_BYTES, ..large() }),
     play!(long_uploads, slow_uploads()),
     play!(histories, histories::spec()),
+    play!(recall, recall::spec()),
     play!(rivals, Spec { rivals: 2, ..histories::spec() }),
     play!(tight_disk, tight_disk::spec()),
     play!(operator, Spec { executors: 1, rivals: 2, ..histories::spec() }),

@@ -88,6 +88,11 @@ fn history_follows_its_owner_through_faults_and_yields_to_another_cluster() {
 }
 
 #[test]
+fn version_whose_copies_are_all_corrupt_comes_back_from_its_history() {
+    play("recall");
+}
+
+#[test]
 fn clusters_on_one_faulty_bucket_never_mix_their_histories() {
     play("rivals");
 }

@@ -6,6 +6,7 @@ mod commands;
 mod guest;
 mod interrupted;
 mod machines;
+mod recovery;
 mod releases;
 mod safety_pins;
 mod server;
