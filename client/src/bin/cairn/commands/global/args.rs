@@ -16,10 +16,10 @@ pub(crate) enum GlobalCommand {
     Status,
     /// Download the newest backup of a cluster's metadata, for `cairn meta restore`.
     ///
-    /// Later changes that the cluster's manifests record are added to the backup. Exits with 4 if the cluster has no
-    /// global storage.
+    /// Later changes that the cluster's manifests and histories record are added to the backup. The file is not
+    /// encrypted. Exits with 4 if the cluster has no global storage, or if the node's global.key cannot open the backup.
     Backup(StoredArgs),
-    /// Restore a new cluster from another cluster's manifests, or continue one name's history.
+    /// Restore a new cluster from another cluster's uploads, or continue one name's history.
     ///
     /// Without NAME, the new cluster must have no segments. Safe to repeat. If a metadata backup exists, prefer
     /// `cairn global backup` and `cairn meta restore`: they also restore pins and versions that are not archived.
