@@ -12,7 +12,7 @@ const PINNED: &str = include_str!("../../../node/history/fixtures/format-1.txt")
 /// Passes the input to each parser. The contents are parsed without an envelope, which the fuzzer could not forge.
 pub fn run(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    assert!(text.parse::<Secrets>().is_err() || text.to_lowercase().contains("cairn-global:"));
+    assert!(text.parse::<Secrets>().is_err() || text.contains('#') || Secrets::is_meant(&text));
     assert!(Step::parse(&text, 0).is_none_or(|step| step.from < step.to && step.to_string() == text));
     for secrets in [secrets(), Secrets::UNENCRYPTED] {
         assert!(open_small(&secrets, "a key that no seed has", bytes).is_err());

@@ -5,6 +5,10 @@ use std::str::FromStr;
 
 /// The start of each secret's line.
 const PREFIX: &str = "cairn-global:";
+/// Length of a secret's line, in characters: the prefix, the id, a colon and the secret.
+const LINE_CHARS: usize = PREFIX.len() + 16 + 1 + 64;
+/// The characters that quoting and the wrapping of lines add, besides white space. No key has one.
+const PADDING: &str = "\u{feff}\"'`“”‘’\\>=";
 /// Maximum number of secrets in a key file.
 const SECRETS_MAX: usize = 256;
 
@@ -48,6 +52,11 @@ impl Secrets {
     /// No secret: objects get only a checksum. No key file has this effect, not even an empty one.
     pub const UNENCRYPTED: Self = Self(Vec::new());
 
+    /// Returns whether a text has the start of a key, even of a damaged one.
+    pub fn is_meant(text: &str) -> bool {
+        text.replace(is_padding, "").to_ascii_lowercase().contains(PREFIX)
+    }
+
     pub(crate) fn writing(&self) -> Option<&Secret> {
         self.0.first()
     }
@@ -72,16 +81,24 @@ impl FromStr for Secrets {
     type Err = InvalidSecrets;
 
     fn from_str(text: &str) -> Result<Self, InvalidSecrets> {
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
-        let secrets: Vec<Secret> = lines
-            .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
-            .map(|(line, number)| Secret::from_line(line).ok_or(InvalidSecrets::Line(number)))
-            .collect::<Result<_, _>>()?;
+        // All keys have one length, so line breaks mean nothing.
+        let lines = text.lines().zip(1..).filter(|(line, _)| !line.trim_start_matches(is_padding).starts_with('#'));
+        let letters = lines.flat_map(|(line, number)| line.chars().map(move |letter| (letter, number)));
+        let letters: Vec<(char, usize)> = letters.filter(|(letter, _)| !is_padding(*letter)).collect();
+        let secret = |key: &[(char, usize)]| {
+            let line = String::from_iter(key.iter().map(|(letter, _)| letter));
+            Secret::from_line(&line).ok_or(InvalidSecrets::Line(key.first().map_or(0, |(_, number)| *number)))
+        };
+        let secrets: Vec<Secret> = letters.chunks(LINE_CHARS).map(secret).collect::<Result<_, _>>()?;
         match secrets.len() {
             1..=SECRETS_MAX => Ok(Self(secrets)),
             count => Err(InvalidSecrets::Count(count)),
         }
     }
+}
+
+fn is_padding(letter: char) -> bool {
+    letter.is_whitespace() || PADDING.contains(letter)
 }
 
 #[cfg(test)]
@@ -95,5 +112,16 @@ mod tests {
         assert_eq!(first(&format!("\u{feff}# prod\r\n\r\n {} \r\n", secret.line())), Ok(secret.id()));
         assert_eq!(first(&secret.line().replacen("abab", "abba", 1)), Err(InvalidSecrets::Line(1)));
         assert_eq!(first("# none\n"), Err(InvalidSecrets::Count(0)));
+    }
+
+    #[test]
+    fn keys_survive_quotes_and_wrapping_but_not_a_lost_part() {
+        let [new, old] = [1, 2].map(|byte| Secret([byte; 32]).line());
+        let count = |text: String| text.parse::<Secrets>().map(|all| all.0.len());
+        let (start, end) = new.split_at(76);
+        assert_eq!(count(format!("\"# prod\n{new}\n{old}\"")), Ok(2));
+        assert_eq!(count(format!("> {start}=\r\n> {end} {old}")), Ok(2));
+        assert_eq!(count(format!("{start}\n{old}")), Err(InvalidSecrets::Line(1)));
+        assert_eq!(count(format!("{old}\n\n{end}")), Err(InvalidSecrets::Line(3)));
     }
 }
