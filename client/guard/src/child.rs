@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_client_agent::host::{GuardMessage, GuardedCommand};
 use cairn_client_agent::machine::Ended;
-use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
+use cairn_client_protocol::input::credentials;
 use cairn_client_protocol::lease::{Moment, Term};
 use cairn_store::proc::{OWN_PROGRAM, Process};
 use rustix::io::Errno;
@@ -99,10 +99,12 @@ impl GuardedChild {
             .args(["--stop-signal", &program.stop_signal.to_string(), "--"])
             .args(&program.command)
             .envs(variables.iter().map(|(key, value)| (key, value)))
-            .env_remove(GLOBAL_KEY_VARIABLE)
             // The service manager watches this process, not the command.
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
+        for name in credentials::withheld() {
+            guard.env_remove(name);
+        }
         if let Some(slice) = &program.slice {
             guard.env("CAIRN_CGROUP", slice.cgroup().path).env("CAIRN_GATE", slice.gate_file());
         }

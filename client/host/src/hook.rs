@@ -14,7 +14,7 @@ use cairn_client_agent::host::Hook;
 use cairn_client_files::tree;
 use cairn_client_guard::pauser::PausedTime;
 use cairn_client_protocol::fault::{Fault, FileFault};
-use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
+use cairn_client_protocol::input::credentials;
 use cairn_store::name::Name;
 use cairn_store::segment::Epoch;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -207,7 +207,10 @@ async fn run(
         // The shell changes the directory, because this process must not wait for its own mount.
         shell.args(["-c", r#"cd -P "$0" 2>/dev/null; exec sh "$@""#]).arg(folder);
     }
-    shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable).env_remove(GLOBAL_KEY_VARIABLE);
+    shell.args(["-c", command]).envs(hooks.variables.iter().cloned()).envs(variable);
+    for name in credentials::withheld() {
+        shell.env_remove(name);
+    }
     shell.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
     shell.stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
     let mut child = shell.spawn().map_err(|error| error.to_string())?;

@@ -261,6 +261,11 @@ pub fn named_file() -> Option<PathBuf> {
     path_in(KEY_VARIABLE)
 }
 
+/// Returns the existing file that [`GLOBAL_KEY_VARIABLE`] names.
+pub fn global_key_file() -> Option<PathBuf> {
+    path_in(GLOBAL_KEY_VARIABLE).filter(|file| file.exists())
+}
+
 /// Returns the path in a variable, without quotes and with `~/` expanded.
 fn path_in(variable: &str) -> Option<PathBuf> {
     let named = PathBuf::from(std::env::var_os(variable).filter(|path| !path.is_empty())?);

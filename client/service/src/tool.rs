@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use cairn_client_protocol::input::credentials;
 use cairn_client_terminal::report::Report;
 use cairn_store::proc::OWN_PROGRAM;
 use tokio::process::{Child, Command};
@@ -87,6 +88,9 @@ impl Tool {
             command
                 .env_clear()
                 .envs(std::env::vars_os().filter(|(key, _)| UNIT_VARIABLES.iter().any(|own| key == own)));
+        }
+        for name in credentials::withheld() {
+            command.env_remove(name);
         }
         // With this variable, Podman would leave its monitor in the agent's unit.
         command.args(&self.args).env_remove("INVOCATION_ID");

@@ -65,7 +65,7 @@ fn starts_with_quote(path: &[u8]) -> bool {
 }
 
 /// Finds `${name}`, `$(name)` and `$NAME`, but not the `$` in a file name such as `Outer$Inner.class`.
-fn has_variable(component: &str) -> bool {
+pub(super) fn has_variable(component: &str) -> bool {
     let pieces = || component.split('$');
     pieces().zip(pieces().skip(1)).any(|(before, after)| {
         let name = after.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();

@@ -19,7 +19,8 @@ from ._program import command, log
 
 #: Seconds that the command gets to release its histories.
 _STOP_SECONDS_MAX = 30
-_KEY_VARIABLE = "CAIRN_GLOBAL_KEY"
+#: The beginnings of the variables with the key and with Cairn's own credentials.
+_STORE_VARIABLES = ("CAIRN_GLOBAL_KEY", "CAIRN_AWS_", "CAIRN_AZURE_", "CAIRN_GOOGLE_")
 
 
 class BucketNode(Node):
@@ -86,7 +87,7 @@ class BucketNode(Node):
             if self._started:
                 for line in lines[self._logged :]:
                     if not line.startswith("{"):
-                        log.warning("%s", line.strip().removeprefix("WARN "))
+                        log.warning("%s", line.strip().removeprefix("WARN ").removeprefix("warning: "))
                 self._logged = len(lines)
             return next((line for line in lines if line.startswith('{"endpoint":')), None)
         return None
@@ -96,4 +97,4 @@ class BucketNode(Node):
         return ["cairn", *command("embed", **flags)]
 
     def _variables(self) -> dict[str, str]:
-        return {**super()._variables(), _KEY_VARIABLE: os.environ.get(_KEY_VARIABLE, "")}
+        return {**super()._variables(), **{k: v for k, v in os.environ.items() if k.startswith(_STORE_VARIABLES)}}

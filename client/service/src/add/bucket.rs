@@ -1,6 +1,7 @@
 //! The steps of `cairn service add` that differ with `--to`.
 
 use std::collections::BTreeMap;
+use std::path::absolute;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use cairn_client_host::args::RunArgs;
 use cairn_client_host::bucket::{Store, connect};
 use cairn_client_protocol::api::history::ShowHistory;
 use cairn_client_protocol::api::{Code, Error};
+use cairn_client_protocol::input::credentials::{Environment, OWN, PROFILE, PROVIDERS};
 use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
 use cairn_client_terminal::report::Report;
 use cairn_store::name::Name;
@@ -16,8 +18,6 @@ use tokio::process::Command;
 
 use super::wait::Ready;
 
-/// The beginnings of the variables that configure a store.
-const PREFIXES: [&str; 4] = ["AWS_", "AZURE_", "GOOGLE_", GLOBAL_KEY_VARIABLE];
 /// The variables of temporary credentials.
 const TEMPORARY: [&str; 8] = [
     "AWS_CREDENTIAL_EXPIRATION",
@@ -33,15 +33,25 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the variables of this process that the unit needs.
 pub(super) fn variables() -> BTreeMap<String, String> {
-    let key_file = Store::key_file().map(|file| (GLOBAL_KEY_VARIABLE.into(), file.into()));
-    let all =
-        std::env::vars_os().chain(key_file).filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-    all.filter(|(key, _)| PREFIXES.iter().any(|prefix| key.starts_with(prefix))).collect()
+    let mut variables = variables_in(&Environment::current());
+    let key_file = Store::key_file().and_then(|file| file.into_os_string().into_string().ok());
+    let key = key_file.or_else(|| std::env::var(GLOBAL_KEY_VARIABLE).ok());
+    variables.extend(key.map(|key| (GLOBAL_KEY_VARIABLE.into(), key)));
+    variables
+}
+
+/// Returns the store's variables. Credentials that Cairn's own ones hide are omitted, or the program would inherit them.
+fn variables_in(environment: &Environment) -> BTreeMap<String, String> {
+    let used = PROVIDERS.into_iter().flat_map(|provider| environment.of(provider));
+    // The unit has another home directory.
+    let files = environment.get(PROFILE).map(|_| environment.profile_files()).unwrap_or_default().into_iter();
+    let files = files.filter_map(|(name, file)| Some((name.into(), absolute(file).ok()?.to_str()?.into())));
+    used.map(|(name, value)| (name.into(), value.into())).chain(files).collect()
 }
 
 /// Returns a warning if the unit would get credentials that expire.
 pub(super) fn expiry_warning(variables: &BTreeMap<String, String>) -> Option<String> {
-    let (key, _) = variables.iter().find(|(key, value)| TEMPORARY.contains(&key.as_str()) && !value.is_empty())?;
+    let key = variables.keys().find(|key| TEMPORARY.contains(&key.trim_start_matches(OWN)))?;
     Some(format!(
         "{key} belongs to credentials that expire, and the unit cannot renew them: uploads will then fail; use a \
          permanent key, or the machine's own role"
