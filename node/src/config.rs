@@ -6,13 +6,14 @@
 //! - `address`: listen addresses and advertised addresses;
 //! - `history`: the keys and the rules of the histories in global storage;
 //! - `file_system`: the file system of `node.dir`;
-//! - `file`: reading the file, and checking the paths in it.
+//! - `file`: the paths in the file; `store`: the URL and the variables of global storage.
 
 mod address;
 mod file;
 mod file_system;
 mod history;
 mod keys;
+mod store;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -23,20 +24,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::fault::Cause;
-use cairn_client_protocol::input::{duration, size};
+use cairn_client_protocol::input::{credentials, duration, size};
 use cairn_store::level::Level;
 use cairn_store::node::{NodeName, Profile, Role, WITNESS_ZONE};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 pub use address::{is_loopback, split as split_address};
-pub use file::read_text;
-pub use history::{HistoryConfig, NO_KEY, read_secrets};
+pub use history::{HistoryConfig, read_secrets};
 pub use keys::{ConfigKey, KEYS};
 pub use values::{Origin, Value, Values};
 
 use crate::env::Objects;
 use crate::env::real::StoredObjects;
+pub use crate::env::real::read_text;
 use crate::node::{RaftTimes, Settings};
 use crate::support::limits::Limits;
 
@@ -146,9 +147,7 @@ impl Config {
             let hint = "pass a TOML file to --config; `cairnd config default` shows every key";
             ConfigError::new(format!("cannot read the configuration {}: {}", file.display(), Cause(&error)), hint)
         })?;
-        // Variables that are not UTF-8 cannot be Cairn settings.
-        let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        Self::parse(&text, file, flags, variables)
+        Self::parse(&text, file, flags, credentials::current())
     }
 
     /// Returns a warning if global storage is likely to be unusable on this machine. Accesses a `file://` directory,
@@ -194,7 +193,8 @@ impl Config {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
         let mut warnings = Vec::new();
-        let mut values = Values::gather(text, file, flags, variables, &mut warnings)?;
+        let variables = Vec::from_iter(variables);
+        let mut values = Values::gather(text, file, flags, variables.clone(), &mut warnings)?;
         let name: NodeName = values.parse("node.name", str::parse)?;
         if name.as_str() == GLOBAL {
             let hint = "choose another name: this one is reserved for global storage";
@@ -224,15 +224,9 @@ impl Config {
             return Err(values.wrong("limits.down_after", "is less than twice raft.heartbeat", hint));
         }
         let role = values.parse("node.role", role)?;
-        let global = Some(values.text("global.url")?).filter(|url| !url.is_empty()).map(str::to_owned);
-        if let Some(url) = &global {
-            // Report a bad URL now instead of at the first upload.
-            StoredObjects::check(url).map_err(|why| {
-                let hint = "see docs/global-storage.md for the supported URLs, or use \"\" for no global storage";
-                values.wrong("global.url", &format!("invalid value: {why}"), hint)
-            })?;
-        }
+        let global = store::url(&values, variables, &mut warnings)?;
         let history = HistoryConfig::take(&mut values, file, global.is_some() && limits.layout.has_histories())?;
+        warnings.extend(history.as_ref().and_then(HistoryConfig::warning));
         let file = file.to_path_buf();
         Ok(Self {
             file,
@@ -272,12 +266,9 @@ impl Config {
     /// The store rejects the value of a variable.
     pub fn objects(&self) -> Result<Option<Arc<dyn Objects>>, ConfigError> {
         let Some(url) = &self.global else { return Ok(None) };
-        let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        let opened = StoredObjects::open(url, variables).map_err(|why| {
-            ConfigError::new(
-                format!("cannot open global storage: {why}"),
-                "check the variables AWS_…, AZURE_… and GOOGLE_…",
-            )
+        let opened = StoredObjects::open(url, credentials::current()).map_err(|why| {
+            let hint = "check the variables AWS_…, AZURE_… and GOOGLE_…, and the same after CAIRN_";
+            ConfigError::new(format!("cannot open global storage: {why}"), hint)
         });
         let opened = opened?;
         // Without histories, each background upload paces itself, and the others are unlimited.

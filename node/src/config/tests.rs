@@ -216,3 +216,17 @@ fn keys_take_values_as_people_type_them() {
         ["repair.scrub_every: 1M is read as 30 days, because M means months; write m for minutes"]
     );
 }
+
+#[test]
+fn doubtful_global_storage_causes_a_warning_and_own_credentials_none() {
+    let warnings = |flags: &[&str], variables| parse(MINIMAL, flags, variables).unwrap().warnings.join("\n");
+    let plain = "global.url=s3://acme/prod?endpoint=http://127.0.0.1:9";
+    assert!(warnings(&["global.url=s3://acme/prod&region=eu"], &[]).contains("begins with ?"));
+    assert!(warnings(&[plain], &[]).contains("allow_http=true"));
+    assert!(warnings(&["global.url=s3://acme"], &[("AWS_PROFILE", "work")]).contains("CAIRN_AWS_PROFILE"));
+    assert!(
+        warnings(&["global.url=s3://acme", "global.layout=history", "global.key=none"], &[])
+            .contains("not encrypted")
+    );
+    assert_eq!(warnings(&[plain], &[("CAIRN_AWS_ALLOW_HTTP", "true"), ("CAIRN_AZURE_CLIENT_ID", "1")]), "");
+}

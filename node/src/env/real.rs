@@ -3,11 +3,13 @@
 // This module wraps the disallowed methods. All other code goes through `Env`.
 #![allow(clippy::disallowed_methods)]
 
+pub mod aws_profile;
 mod net;
 mod objects;
 mod own_thread;
 mod payload;
 mod resolver;
+mod text_file;
 
 use std::hash::{BuildHasher, RandomState};
 use std::mem::ManuallyDrop;
@@ -20,6 +22,7 @@ use futures::future::BoxFuture;
 pub use net::SocketNet;
 pub use objects::StoredObjects;
 pub use payload::sendfile_bytes;
+pub use text_file::read_text;
 
 use super::{Clock, Rng, Spawn};
 

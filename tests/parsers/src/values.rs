@@ -1,10 +1,11 @@
-//! Fuzz target for sizes, durations, times, addresses, paths, secrets and the labels of branches.
+//! Fuzz target for sizes, durations, times, addresses, paths, secrets, the labels of branches, URLs and AWS profiles.
 
 use std::path::Path;
 use std::time::Duration;
 
 use cairn_client_kubernetes::quantity::Storage;
-use cairn_client_protocol::input::{address, duration, path, secret, size, text, time};
+use cairn_client_protocol::input::{address, bucket, duration, path, secret, size, text, time};
+use cairn_node::env::real::{StoredObjects, aws_profile};
 use cairn_store::branch::BranchLabel;
 use cairn_store::time::WallTime;
 
@@ -30,6 +31,11 @@ pub fn run(bytes: &[u8]) {
     if let Ok(label) = text.parse::<BranchLabel>() {
         assert_eq!(label.to_string().parse(), Ok(label));
     }
+    assert!(bucket::warnings(&text).is_empty() || text.contains("://"));
+    assert!(StoredObjects::check(&text).is_err() || text.contains(':'));
+    if let Ok(settings) = aws_profile::parse("default", &text, "") {
+        assert!(settings.len() >= 2 && settings.iter().all(|(_, value)| !value.is_empty() && text.contains(value)));
+    }
     let completed = address::with_port(&text, 1);
     assert!(completed == text::bare(&text) || address::with_port(&completed, 2) == completed);
     assert!(address::list(&text).iter().all(|endpoint| !endpoint.is_empty()));
@@ -46,6 +52,8 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("address", "[fd00::1]"),
         ("endpoints", "'db1, ::1:7420,unix:~/socket'"),
         ("path", "~ann/./$HOME/${job}"),
+        ("url", "s3://h:1/${a}&b?region=c?d#e"),
+        ("profile", "[default]\naws_access_key_id=a\naws_secret_access_key=b\ns3=\n endpoint_url=c"),
         ("branch", "9f3c5e1a7b2d4c68:17:9"),
         ("secret", "'0123456789abcdef\r\n0123456789abcdef'"),
     ];

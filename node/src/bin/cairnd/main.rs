@@ -20,6 +20,8 @@ mod route;
 
 use std::process::ExitCode;
 
+use cairn_client_protocol::input::credentials::Environment;
+
 use crate::args::Command;
 use crate::commands::{
     completions, config, demo, dev, embedded, export, fsck, history, init, join, man, own_address, recover, start, up,
@@ -64,7 +66,10 @@ fn run(command: Command, format: Format) -> Result<u8, Failure> {
         Command::Man { dir } => man::run(&dir).map(|()| 0),
         Command::OwnAddress(args) => own_address::run(&args).map(|()| 0),
         Command::Embedded(args) => embedded::run(&args),
-        Command::History { command } => history::run(command, format),
+        Command::History { command } => history::run(command, format).map_err(|failure| Failure {
+            hint: Environment::current().complete_hint(&failure.message, failure.hint),
+            ..failure
+        }),
         Command::DemoApp(args) => demo::app::run(args).map(|()| 0),
     }
 }

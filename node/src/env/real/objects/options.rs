@@ -1,9 +1,15 @@
 //! The options of an object store, from its URL and the daemon's environment. The URL takes precedence.
+//!
+//! `form` explains an invalid URL, and `variables` selects the variables.
+
+mod form;
+mod variables;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_client_protocol::input::credentials::Environment;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -11,6 +17,7 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStoreScheme, RetryConfig};
 use url::Url;
 
+use super::StoredObjects;
 use super::bucket::UploadCheck;
 
 /// Time-out for connecting.
@@ -81,20 +88,20 @@ pub(super) enum Builder {
 
 impl Options {
     pub(super) fn read(url: &str, variables: impl IntoIterator<Item = Setting>) -> Result<Self, String> {
-        let written = Url::parse(url).map_err(|e| format!("not a URL: {e}"))?;
+        let written = form::parse(url)?;
         let query: Vec<Setting> = written.query_pairs().into_owned().collect();
         refuse_credentials(&written, &query)?;
         let mut url = written.clone();
         url.set_query(None);
-        let forms = "write file:///DIR, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
-        let (scheme, prefix) = ObjectStoreScheme::parse(&url).map_err(|_| forms.to_owned())?;
-        let mut variables = variables_of(&scheme, variables);
+        let (scheme, prefix) = form::split(&url)?;
+        let mut variables = variables::read(&scheme, &Environment::new(variables))?;
         if url.scheme() == "https" || query.iter().any(is_endpoint) {
-            variables.retain(|setting| !is_endpoint(setting) && setting.0 != AZURE_EMULATOR);
+            variables.retain(|it| !is_endpoint(&it.setting) && it.setting.0 != AZURE_EMULATOR);
         }
-        let options = Self { scheme, url, written, prefix, variables, query };
-        options.refuse_malformed_values()?;
-        Ok(options)
+        variables.iter().try_for_each(|it| refuse_malformed(&it.name, &it.setting))?;
+        query.iter().try_for_each(|setting| refuse_malformed(&setting.0, setting))?;
+        let variables = variables.into_iter().map(|it| it.setting).collect();
+        Ok(Self { scheme, url, written, prefix, variables, query })
     }
 
     pub(super) fn prefix(&self) -> Path {
@@ -122,9 +129,8 @@ impl Options {
         }
     }
 
-    /// Returns a warning if the store is likely to be unusable on this machine, or is open to all its users.
+    /// Returns a warning if the store is a directory that is missing on this machine, or open to all its users.
     pub(super) fn warning(&self) -> Option<String> {
-        let is_plain = self.endpoint().is_some_and(|endpoint| endpoint.scheme() == "http");
         match self.builder().ok()? {
             Builder::Folder(folder) if is_public(&folder) => {
                 let folder = folder.display();
@@ -135,8 +141,7 @@ impl Options {
             Builder::Folder(folder) => (!folder.is_dir()).then(|| {
                 format!("the directory {} does not exist: create it, or mount its file system", folder.display())
             }),
-            _ => (is_plain && !self.says(ALLOW_HTTP))
-                .then(|| format!("an endpoint without TLS requires {ALLOW_HTTP}=true in the URL")),
+            _ => None,
         }
     }
 
@@ -204,24 +209,35 @@ impl Options {
         let server = self.endpoint().or_else(|| Some(self.url.clone()).filter(|url| url.scheme() == "https"));
         server.is_none_or(|server| server.host_str().is_some_and(|host| host.ends_with(".amazonaws.com")))
     }
+}
 
-    /// Refuses the values with which `object_store` would panic at the first request.
-    fn refuse_malformed_values(&self) -> Result<(), String> {
-        let is_word = |value: &str| value.bytes().all(|byte| byte.is_ascii_graphic());
-        let is_http = |value: &str| value.starts_with("http://") || value.starts_with("https://");
-        let is_server = |value: &str| is_word(value) && is_http(&value.to_lowercase()) && Url::parse(value).is_ok();
-        let variables = self.variables.iter().map(|setting| (setting.0.to_uppercase(), setting));
-        for (name, setting) in variables.chain(self.query.iter().map(|setting| (setting.0.clone(), setting))) {
-            let (key, value) = setting;
-            if is_endpoint(setting) && !is_server(value) {
-                return Err(format!("{name} must have the form https://HOST:PORT or http://HOST:PORT"));
-            }
-            if SINGLE_WORDS.iter().any(|ending| key.ends_with(ending)) && !is_word(value) {
-                return Err(format!("{name} must consist of ASCII letters, digits and punctuation"));
-            }
+impl StoredObjects {
+    /// Checks that an endpoint without TLS is allowed. [`StoredObjects::open`] reports all other faults.
+    ///
+    /// # Errors
+    /// Every request would fail.
+    pub fn check_tls(url: &str, variables: impl IntoIterator<Item = (String, String)>) -> Result<(), String> {
+        let Ok(options) = Options::read(url, variables) else { return Ok(()) };
+        let is_plain = options.endpoint().is_some_and(|endpoint| endpoint.scheme() == "http");
+        match is_plain && !options.says(ALLOW_HTTP) && !options.says("use_emulator") {
+            true => Err(format!("an endpoint with http:// has no TLS, and needs {ALLOW_HTTP}=true in the URL")),
+            false => Ok(()),
         }
-        Ok(())
     }
+}
+
+/// Refuses a value with which `object_store` would panic at the first request.
+fn refuse_malformed(name: &str, setting: &Setting) -> Result<(), String> {
+    let (key, value) = setting;
+    let is_word = value.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_http = ["http://", "https://"].iter().any(|scheme| value.to_lowercase().starts_with(scheme));
+    if is_endpoint(setting) && !(is_word && is_http && Url::parse(value).is_ok()) {
+        return Err(format!("{name} must have the form https://HOST:PORT or http://HOST:PORT"));
+    }
+    if SINGLE_WORDS.iter().any(|ending| key.ends_with(ending)) && !is_word {
+        return Err(format!("{name} must consist of ASCII letters, digits and punctuation"));
+    }
+    Ok(())
 }
 
 /// Whether every user of this machine can enter a directory.
@@ -229,35 +245,20 @@ fn is_public(dir: &std::path::Path) -> bool {
     dir.ancestors().all(|path| path.metadata().is_ok_and(|about| about.is_dir() && about.mode() & 0o001 != 0))
 }
 
-/// Returns the variables that belong to a kind of store. Values are trimmed, because secrets from files often end
-/// with a line break. An empty variable counts as unset.
-fn variables_of(scheme: &ObjectStoreScheme, all: impl IntoIterator<Item = Setting>) -> Vec<Setting> {
-    let prefix = match scheme {
-        ObjectStoreScheme::AmazonS3 => "AWS_",
-        ObjectStoreScheme::GoogleCloudStorage => "GOOGLE_",
-        ObjectStoreScheme::MicrosoftAzure => "AZURE_",
-        _ => return Vec::new(),
-    };
-    let set = all.into_iter().filter(|(key, value)| key.starts_with(prefix) && !value.trim().is_empty());
-    set.map(|(key, value)| (key.to_lowercase(), value.trim().to_owned())).collect()
-}
-
 fn refuse_credentials(url: &Url, query: &[Setting]) -> Result<(), String> {
     // In an Azure URL, the part before `@` is not a credential.
     let account = matches!(url.scheme(), "az" | "abfs" | "abfss");
     if url.password().is_some() || (!url.username().is_empty() && !account) {
-        return Err("credentials are not allowed in a URL: set them as environment variables of the daemon".into());
+        return Err("credentials are not allowed in a URL: set them as environment variables".into());
     }
     if let Some((key, _)) = query.iter().find(|(key, _)| is_secret(key)) {
-        return Err(format!("{key} is not allowed in a URL: set it as an environment variable of the daemon"));
+        return Err(format!("{key} is not allowed in a URL: set it as an environment variable"));
     }
     let named =
         |value: &str| Url::parse(value).is_ok_and(|url| url.password().is_some() || !url.username().is_empty());
     // A proxy may be given without its scheme.
     match query.iter().find(|(_, value)| named(value) || named(&format!("http://{value}"))) {
-        Some((key, _)) => {
-            Err(format!("credentials are not allowed in a URL: set {key} as an environment variable of the daemon"))
-        }
+        Some((key, _)) => Err(format!("credentials are not allowed in a URL: set {key} as an environment variable")),
         None => Ok(()),
     }
 }
@@ -308,17 +309,27 @@ mod tests {
         let refused = |url: &str| read(url, &[]).map(drop).unwrap_err();
         assert!(refused("tier").contains("not a URL"));
         assert!(refused("ftp://host/x").contains("s3://BUCKET"));
+        for (url, words) in [
+            ("'s3://bucket/x'", "quotes"),
+            ("s3://key:se/cret@bucket/x", "has a colon"),
+            ("http://127.0.0.1:9/bucket", "?endpoint="),
+            ("file://~/x", "absolute path"),
+            ("s3://bucket//x", "empty part"),
+            ("s3:///x", "no bucket"),
+        ] {
+            assert!(refused(url).contains(words), "{url}: {}", refused(url));
+        }
         assert!(refused("memory:///x").contains("not a supported store"));
         assert!(refused("file:///x?fsync=no").contains("no options"));
-        assert!(refused("s3://key:secret@bucket/x").contains("variables of the daemon"));
-        assert!(refused("s3://bucket/x?secret_access_key=1").contains("variable of the daemon"));
-        assert!(refused("s3://bucket/x?proxy_url=http://me:secret@proxy:3128").contains("variable of the daemon"));
+        assert!(refused("s3://key:secret@bucket/x").contains("environment variables"));
+        assert!(refused("s3://bucket/x?secret_access_key=1").contains("environment variable"));
+        assert!(refused("s3://bucket/x?proxy_url=http://me:secret@proxy:3128").contains("environment variable"));
         assert!(refused("s3://bucket/x?regoin=eu").contains("no option regoin"));
         assert!(refused("s3://bucket/x?region=eu%20west").starts_with("region must"));
         for endpoint in ["127.0.0.1:9", "localhost:9", "", "http://", "http:localhost", "http://localhost/a%20b"] {
             assert!(refused(&format!("s3://bucket/x?endpoint={endpoint}")).contains("https://HOST"), "{endpoint}");
         }
-        for name in ["AWS_ENDPOINT_URL_S3", "AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
+        for name in ["AWS_ENDPOINT_URL_S3", "AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "CAIRN_AWS_REGION"] {
             let why = read("s3://bucket/x", &[(name, "two\nlines")]).map(drop).unwrap_err();
             assert!(why.starts_with(name) && !why.contains("lines"), "{why}");
         }
@@ -381,10 +392,9 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_public_directory_and_plain_http_produce_warnings() {
+    fn missing_or_public_directory_produces_a_warning() {
         let warning = |url: &str| read(url, &[]).unwrap().warning().unwrap_or_default();
         assert!(warning("file:///no/such/folder").contains("/no/such/folder does not exist"));
-        assert!(warning("s3://bucket/x?endpoint=http://127.0.0.1:9").contains("allow_http=true"));
         assert!(warning("file:///").contains("every user can enter"));
         let dir = tempfile::tempdir().unwrap();
         rustix::fs::chmod(dir.path(), rustix::fs::Mode::RWXU).unwrap();

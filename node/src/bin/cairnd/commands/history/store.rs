@@ -3,8 +3,10 @@
 use std::path::{Path, absolute};
 use std::sync::Arc;
 
+use cairn_client_protocol::input::bucket::NO_KEY;
+use cairn_client_protocol::input::credentials;
 use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
-use cairn_node::config::{NO_KEY, read_secrets};
+use cairn_node::config::read_secrets;
 use cairn_node::env::real::{StoredObjects, SystemClock, SystemRng, TokioSpawn};
 use cairn_node::global::history::HistoryHost;
 use cairn_node_history::format::secrets::Secrets;
@@ -53,10 +55,11 @@ impl StoreArgs {
 
     /// Works like [`Self::open`], but accepts a missing directory.
     pub(crate) fn open_unmounted(&self) -> Result<(Arc<HistoryHost>, Secrets), Failure> {
-        let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        let objects = StoredObjects::open(&self.url(), variables).map_err(|why| {
-            invalid(format!("cannot use the store: {why}"), "see docs/global-storage.md for the supported URLs")
-        })?;
+        let unusable = |why, hint| invalid(format!("cannot use the store: {why}"), hint);
+        let objects = StoredObjects::open(&self.url(), credentials::current())
+            .map_err(|why| unusable(why, "see docs/global-storage.md for the supported URLs and variables"))?;
+        StoredObjects::check_tls(&self.url(), credentials::current())
+            .map_err(|why| unusable(why, "use https://, or add that option; put a URL with & in quotes"))?;
         let secrets =
             read_secrets(&self.key()?, Path::new("")).map_err(|error| invalid(error.message, &error.hint))?;
         let host = HistoryHost {
