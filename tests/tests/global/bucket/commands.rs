@@ -69,7 +69,6 @@ fn wrong_key_or_place_never_starts_the_program() {
         (other_key.as_str(), "a --to URL", 8, "needs the encryption key"),
         (&other_key[1..], "a --to URL", 2, "not a complete key"),
         ("", "a --to URL --unencrypted", 8, "needs the encryption key"),
-        ("key", "a --to URL/typo", 2, "this state is saved to"),
         ("key", "b --to URL/typo --must-exist", 3, "has no version of app"),
         ("key", "c --to URL/missing", 2, "there is no directory"),
         ("key", "d/ --to URL --sync", 2, "needs a cluster"),

@@ -2,10 +2,9 @@
 //!
 //! It prints one line of JSON before it starts: `null`, or the error in its settings.
 
-use std::fs::{DirBuilder, DirEntry};
-use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::Path;
+mod binding;
+
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +21,11 @@ use serde_json::json;
 
 use crate::args::EmbeddedArgs;
 use crate::commands::{init, start};
-use crate::data_dir::{Folder, durable, identity, local_keys};
+use crate::data_dir::{Folder, identity, local_keys};
 use crate::failure::{CONFIG, CONFLICT, Failure, NOT_FOUND, USAGE};
 use crate::{output, small_runtime};
+use binding::Binding;
 
-/// The file in the data directory that names the node's store.
-const URL_FILE: &str = "url";
 /// Time-out of the check for `--must-exist`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest time without an entry in the log. The renewals of a default lease come earlier, and spare an idle disk these writes.
@@ -59,10 +57,11 @@ pub(crate) fn run(args: &EmbeddedArgs) -> Result<u8, Failure> {
 /// Checks all settings, and then creates the cluster unless the directory has it.
 fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
     let EmbeddedArgs { store, dir, .. } = args;
-    let bound = durable::read(&dir.join(URL_FILE));
+    let url = store.url();
+    let binding = Binding::read(dir, &url)?;
     match store.check_directory() {
         // The store may be a directory on a file system that is not mounted.
-        Err(missing) if matches!(bound, Ok(Some(_))) => {
+        Err(missing) if binding.is_same() => {
             // The start matters more than a failure here.
             let _ = Disk::unchecked(dir).mark_outage();
             if !args.offline {
@@ -71,7 +70,6 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         }
         checked => checked?,
     }
-    let url = store.url();
     let (host, secrets) = store.open_unmounted()?;
     let flags =
         [args.set.clone(), vec![format!("global.url={url}"), format!("global.key={}", store.key()?)]].concat();
@@ -88,41 +86,25 @@ fn prepare(args: &EmbeddedArgs) -> Result<Config, Failure> {
         lease => HistoryRole::Embedded { lease, is_fenced: args.fenced },
     };
     config.history.iter_mut().for_each(|history| history.role = args.lease_ms.map_or(HistoryRole::Reader, embedded));
-    let place = url.split('?').next().unwrap_or(&url).trim_end_matches('/');
-    let bound = bound.ok().flatten();
-    if args.must_exist && bound.as_deref() != Some(place) && !has_copies(dir) {
+    let address = host.objects.address();
+    if args.must_exist && !binding.is_same() && !binding.has_copies() {
         small_runtime()?.block_on(check_exists(args, host, secrets))?;
-        // An earlier start has failed, perhaps at a mistyped URL without a server. This one cannot begin a history.
-        if bound.is_some() {
-            let _stopped = identity(dir)?.map(|_| open_folder(dir, &config)).transpose()?;
-            durable::write(&dir.join(URL_FILE), place)?;
-        }
     }
-    bind_to_store(dir, place)?;
+    binding.bind(&address, args.must_exist).map_err(hint_if_locked)?;
     if identity(dir)?.is_none() {
         init::found(&config, None)?;
     }
-    open_folder(dir, &config)?;
+    Folder::open(dir, &config.file).map_err(hint_if_locked)?;
     let directory = dir.metadata().map_err(Failure::io(format!("cannot read {}", dir.display())))?;
     let directory_id = u128::from(directory.dev()) << u64::BITS | u128::from(directory.ino());
     config.history.iter_mut().for_each(|history| history.directory_id = directory_id);
     Ok(config)
 }
 
-fn open_folder(dir: &Path, config: &Config) -> Result<Folder, Failure> {
-    let opened = Folder::open(dir, &config.file).map_err(|failure| match failure.exit {
+fn hint_if_locked(failure: Failure) -> Failure {
+    match failure.exit {
         CONFLICT => failure.hint("run only one command with --to for each state"),
         _ => failure,
-    });
-    opened.map(|(folder, _)| folder)
-}
-
-/// Returns whether a data directory has the files of any version. A directory that cannot be read may have some.
-fn has_copies(dir: &Path) -> bool {
-    let is_used = |shard: DirEntry| shard.path().read_dir().map_or(true, |mut files| files.next().is_some());
-    match dir.join("segments").read_dir() {
-        Ok(mut entries) => entries.any(|entry| entry.map_or(true, is_used)),
-        Err(error) => error.kind() != ErrorKind::NotFound,
     }
 }
 
@@ -145,28 +127,6 @@ async fn check_exists(args: &EmbeddedArgs, host: Arc<HistoryHost>, secrets: Secr
     Err(Failure::new(format!("{} has no {what}", host.objects.address()))
         .exit(NOT_FOUND)
         .hint("check the URL and the name"))
-}
-
-/// Creates the directory for one store. A mistyped URL would otherwise begin a second history in silence.
-fn bind_to_store(dir: &Path, url: &str) -> Result<(), Failure> {
-    let shown = dir.display();
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(Failure::io(format!("cannot create {shown}")))?;
-    let is_foreign =
-        |entry: DirEntry| entry.path().file_stem().is_none_or(|stem| stem != URL_FILE && stem != "lost+found");
-    let failure = match durable::read(&dir.join(URL_FILE))? {
-        Some(known) if known == url => return Ok(()),
-        Some(known) => Failure::new(format!("this state is saved to {known}, not to {url}"))
-            .hint(format!("correct the URL, or remove {shown} to change it")),
-        None if dir.read_dir()?.flatten().any(is_foreign) => {
-            Failure::new(format!("{shown} has other files")).hint("give --node-dir an empty directory")
-        }
-        None => return Ok(durable::write(&dir.join(URL_FILE), url)?),
-    };
-    Err(failure.exit(USAGE))
 }
 
 fn for_parent(failure: &Failure) -> Error {
