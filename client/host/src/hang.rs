@@ -92,7 +92,7 @@ impl HangWatch {
             let _ = write.await;
             hangs.send_modify(|hangs| hangs.writes -= 1);
         });
-        tracing::warn!(spool = %self.spool.display(), "the node's disk has not replied for {SHORT_WRITE_MAX:?}");
+        tracing::warn!(spool = %self.spool.display(), "the disk of the local copies has not replied for {SHORT_WRITE_MAX:?}");
     }
 
     /// Finds out whether the creation of a file in the spool hangs. A refusal is no hang.

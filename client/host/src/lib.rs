@@ -181,7 +181,7 @@ pub fn run(
                 never = orphans::keep_reaping() => never,
             };
         };
-        let notes = Notes::new(config.name.clone(), globals.output);
+        let notes = Notes::new(config.name.clone(), globals.output).standalone();
         let bucket = Session::start(&store, &args.bucket, args.start_offline, &config, &state, notes).await?;
         application.hooks.is_behind = Arc::clone(&bucket.is_behind);
         tokio::select! {
@@ -227,7 +227,7 @@ async fn run_with_bucket(
 ) -> Result<u8, Report> {
     loop {
         let home = Home::of_embedded(&bucket.node.client(globals.timeout()), bucket.node.key_file()).await?;
-        let notes = Notes::new(config.name.clone(), globals.output);
+        let notes = Notes::new(config.name.clone(), globals.output).standalone();
         if run_on_node(config, application, (&home, state, notes), Some(bucket), signals).await? == End::Done {
             return Ok(0);
         }

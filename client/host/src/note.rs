@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client_agent::machine::{Note, Topic};
 use cairn_client_terminal::output::Format;
-use cairn_client_terminal::streams;
+use cairn_client_terminal::{standalone, streams};
 use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
@@ -38,6 +38,7 @@ const END_MAX: Duration = Duration::from_secs(1);
 pub struct Notes {
     name: Name,
     format: Format,
+    is_standalone: bool,
     lines: Option<SyncSender<String>>,
     /// Disconnects once the last line has been written.
     written: Mutex<Receiver<()>>,
@@ -63,12 +64,23 @@ impl Notes {
         Self {
             name,
             format,
+            is_standalone: false,
             lines: Some(lines),
             written: Mutex::new(written),
             printed: Mutex::default(),
             next_save: Mutex::default(),
             next_load: Mutex::default(),
         }
+    }
+
+    /// Words the messages for a user without a cluster.
+    pub(super) fn standalone(mut self) -> Self {
+        self.is_standalone = true;
+        self
+    }
+
+    fn worded(&self, text: &str) -> String {
+        if self.is_standalone { standalone::reword(text) } else { text.into() }
     }
 
     pub(super) fn is_for_people(&self) -> bool {
@@ -97,7 +109,7 @@ impl Notes {
             self.say(topic, epoch, version, &text);
         } else {
             self.printed().forget_troubles();
-            Self::show_status(&text);
+            Self::show_status(&self.worded(&text));
         }
     }
 
@@ -135,6 +147,7 @@ impl Notes {
     }
 
     fn write(&self, event: Topic, epoch: Option<Epoch>, version: Option<Version>, message: &str) {
+        let message = &self.worded(message);
         Self::show_status(message);
         let text = match self.format {
             Format::Table => format!("cairn run {}: {}", self.name, views::escaped(message)),

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::channel::Channel;
 use crate::report::Report;
-use crate::streams;
+use crate::{standalone, streams};
 
 /// How often to check that the pipe still has a reader, while there is nothing to print.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,6 +33,7 @@ pub enum Format {
 pub struct Output {
     format: Format,
     is_call: bool,
+    is_standalone: bool,
     /// The channel of a call of `cairn serve`. `None` for the standard streams of this process.
     channel: Option<Arc<Channel>>,
     passed_file: Option<Arc<File>>,
@@ -41,7 +42,16 @@ pub struct Output {
 impl Output {
     /// Creates an output to stdout and stderr.
     pub fn new(format: Format) -> Self {
-        Self { format, is_call: false, channel: None, passed_file: None }
+        Self { format, is_call: false, is_standalone: false, channel: None, passed_file: None }
+    }
+
+    /// Words the output for a user without a cluster, if `is_standalone`.
+    pub fn standalone(self, is_standalone: bool) -> Self {
+        Self { is_standalone, ..self }
+    }
+
+    fn worded(&self, text: &str) -> String {
+        if self.is_standalone { standalone::reword(text) } else { text.into() }
     }
 
     /// Creates the output of a call of `cairn serve`.
@@ -87,7 +97,7 @@ impl Output {
     /// Prints a warning to stderr, regardless of the format.
     pub fn warn(&self, warning: &str) {
         // A failed write to stderr cannot be reported.
-        let _ = self.stderr().write_all(format!("warning: {}\n", escaped(warning)).as_bytes());
+        let _ = self.stderr().write_all(format!("warning: {}\n", escaped(&self.worded(warning))).as_bytes());
     }
 
     /// Returns the exit code of a command, after printing its error.
@@ -117,7 +127,7 @@ impl Output {
     pub fn note(&self, line: impl Display) {
         if self.has_notes() {
             // A failed write to stderr cannot be reported.
-            let _ = writeln!(self.stderr(), "{}", escaped_lines(&line.to_string()));
+            let _ = writeln!(self.stderr(), "{}", escaped_lines(&self.worded(&line.to_string())));
         }
     }
 
@@ -148,6 +158,7 @@ impl Output {
 
     fn render(&self, view: &impl View) -> serde_json::Result<String> {
         let mut text = match self.format {
+            Format::Table if self.is_standalone => escaped_lines(&view.standalone_table()),
             Format::Table => escaped_lines(&view.table()),
             Format::Json => serde_json::to_string_pretty(&Document::new(view))?,
             Format::Jsonl => view.lines()?.join("\n"),
@@ -170,6 +181,8 @@ impl Output {
             report: &'a Report,
             transient: bool,
         }
+        let reworded = self.is_standalone.then(|| standalone::reword_report(report));
+        let report = reworded.as_ref().unwrap_or(report);
         let error = Fields { report, transient: report.is_transient() };
         let mut text = match self.format {
             Format::Table => format!("error: {}", escaped(&report.message)),

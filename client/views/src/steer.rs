@@ -128,4 +128,12 @@ impl View for RolledBack<'_> {
             if *from == GIVEN_FILES { "the given files".into() } else { format!("the bytes of version {from}") };
         format!("version {} of {name} has {from}; {then}", or_dash(*version))
     }
+
+    fn standalone_table(&self) -> String {
+        let Self { name, version, from, .. } = self;
+        format!(
+            "version {} of {name} has the bytes of version {from}; the next run starts from it",
+            or_dash(*version)
+        )
+    }
 }

@@ -28,6 +28,11 @@ pub trait View: Serialize {
     /// Renders the result for `-o table`.
     fn table(&self) -> String;
 
+    /// Works like [`View::table`] for a user without a cluster, who has no use for nodes and epochs.
+    fn standalone_table(&self) -> String {
+        self.table()
+    }
+
     /// Renders the result for `-o jsonl`: one line per item of a list, otherwise a single line.
     fn lines(&self) -> serde_json::Result<Vec<String>> {
         Ok(vec![serde_json::to_string(&Document::new(self))?])

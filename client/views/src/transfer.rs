@@ -55,9 +55,26 @@ impl<'a> Saved<'a> {
     }
 }
 
+/// The rows that describe a cluster. With a bucket alone, they describe the embedded node.
+const CLUSTER_ROWS: [&str; 6] = ["epoch", "owner", "replicas", "global", "sent", "sources"];
+
+fn standalone_facts(rows: Vec<(&'static str, String)>) -> String {
+    facts(rows.into_iter().filter(|(key, _)| !CLUSTER_ROWS.contains(key)))
+}
+
 impl View for Saved<'_> {
     fn table(&self) -> String {
-        facts([
+        facts(self.rows())
+    }
+
+    fn standalone_table(&self) -> String {
+        standalone_facts(self.rows())
+    }
+}
+
+impl Saved<'_> {
+    fn rows(&self) -> Vec<(&'static str, String)> {
+        vec![
             ("name", self.name.to_string()),
             ("version", self.version.to_string()),
             ("epoch", self.epoch.to_string()),
@@ -68,7 +85,7 @@ impl View for Saved<'_> {
             ("global", yes_or(self.archived)),
             ("sent", bytes(self.bytes_sent)),
             ("took", format!("{} ms", self.elapsed_ms)),
-        ])
+        ]
     }
 }
 
@@ -137,6 +154,16 @@ impl<'a> Loaded<'a> {
 
 impl View for Loaded<'_> {
     fn table(&self) -> String {
+        facts(self.rows())
+    }
+
+    fn standalone_table(&self) -> String {
+        standalone_facts(self.rows())
+    }
+}
+
+impl Loaded<'_> {
+    fn rows(&self) -> Vec<(&'static str, String)> {
         let sources: Vec<String> = self.sources.iter().map(|s| format!("{} ({})", s.node, bytes(s.bytes))).collect();
         let mut rows = vec![
             ("name", self.name.to_string()),
@@ -162,6 +189,6 @@ impl View for Loaded<'_> {
         if self.stale {
             rows.push(("stale", "yes: loaded without a quorum, may be out of date".into()));
         }
-        facts(rows)
+        rows
     }
 }

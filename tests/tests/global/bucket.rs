@@ -4,6 +4,7 @@ mod annex;
 mod clusters;
 mod commands;
 mod guest;
+mod input;
 mod interrupted;
 mod machines;
 mod recovery;

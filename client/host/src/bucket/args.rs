@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use cairn_client_files::sibling;
 use cairn_client_protocol::api::history::TakeOptions;
-use cairn_client_protocol::input::{duration, size};
-use cairn_client_protocol::key::GLOBAL_KEY_VARIABLE;
+use cairn_client_protocol::input::bucket::{self, NO_KEY};
+use cairn_client_protocol::input::text::bare;
+use cairn_client_protocol::input::{self, duration, size};
+use cairn_client_protocol::key::{GLOBAL_KEY_VARIABLE, global_key_file};
 use cairn_client_terminal::programs::find_cairnd;
 use cairn_client_terminal::report::Report;
 use cairn_client_terminal::values::path;
@@ -107,7 +109,21 @@ impl Store {
 
     /// Returns the absolute path of the key file, unless the variable has the text of one.
     pub fn key_file() -> Option<PathBuf> {
-        absolute(std::env::var_os(GLOBAL_KEY_VARIABLE)?).ok().filter(|file| file.exists())
+        absolute(global_key_file()?).ok()
+    }
+
+    /// Returns the warnings about the URL, which the user has `typed`, and about the key.
+    pub fn warnings(&self, typed: &str) -> Vec<String> {
+        let mut warnings = bucket::warnings(&self.url);
+        let folder = self.url.strip_prefix("file://").or((!self.url.contains("://")).then_some(typed));
+        warnings.extend(folder.and_then(|folder| input::path::warning(&input::path::expand(folder.into()))));
+        let is_off = std::env::var_os(GLOBAL_KEY_VARIABLE).is_some_and(|key| key == NO_KEY);
+        if is_off && !self.unencrypted && Self::key_file().is_none() {
+            warnings.push(format!(
+                "{GLOBAL_KEY_VARIABLE} is \"{NO_KEY}\", so the data is not encrypted; set it to a key file, or pass --unencrypted"
+            ));
+        }
+        warnings
     }
 }
 
@@ -121,9 +137,13 @@ fn upload_rate(text: &str) -> Result<u64, String> {
 /// Parses a URL, or makes a path absolute. A single word is refused, because it may be meant as a node or a bucket.
 pub fn store_url(text: &str) -> Result<String, String> {
     match text {
-        _ if text.contains("://") => Ok(text.into()),
+        // Docker's `--env-file` passes quotes on. A directory records its URL, so spaces stay.
+        _ if text.contains("://") => Ok(if bare(text) == text.trim() { text } else { bare(text) }.into()),
+        _ if ["s3:", "gs:", "az:"].iter().any(|scheme| text.starts_with(scheme)) && !Path::new(text).exists() => {
+            Err("a URL has two slashes after its colon, as in s3://BUCKET/PREFIX".into())
+        }
         _ if text.contains('/') => {
-            let path = absolute(text).map_err(|error| error.to_string())?;
+            let path = absolute(input::path::expand(text.into())).map_err(|error| error.to_string())?;
             let path = path.canonicalize().unwrap_or(path);
             path.into_os_string().into_string().map_err(|_| "the absolute path is not UTF-8".into())
         }

@@ -107,7 +107,7 @@ impl EmbeddedNode {
     }
 
     async fn start(mut command: Command, dir: &Path, temporary: Option<TempDir>) -> Result<Self, Report> {
-        let failed = || Report::io("cannot start the embedded node");
+        let failed = || Report::io("cannot start the storage process");
         let dir = absolute(dir).map_err(failed())?;
         let (rpc_port, endpoint) = reserve_port().map_err(failed())?;
         let (data_port, data) = reserve_port().map_err(failed())?;
@@ -132,7 +132,7 @@ impl EmbeddedNode {
         }
         if timeout(START_TIMEOUT, node.listens()).await != Ok(true) {
             let hint = format!("see its error above; if {} is damaged, remove it", node.dir.display());
-            return Err(Report { hint: Some(hint), ..Report::internal("the embedded node has not started") });
+            return Err(Report { hint: Some(hint), ..Report::internal("the storage process has not started") });
         }
         Ok(node)
     }
@@ -169,7 +169,7 @@ impl EmbeddedNode {
             if !self.is_running() {
                 match self.command.borrow_mut().spawn() {
                     Ok(child) => drop(self.child.replace(child)),
-                    Err(error) => tracing::warn!("cannot restart the embedded node: {error}"),
+                    Err(error) => tracing::warn!("cannot restart the storage process: {error}"),
                 }
             }
         }

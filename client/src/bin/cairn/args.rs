@@ -1,8 +1,9 @@
 //! The tree of commands, and its parser. A command's own arguments are beside its handler.
 //!
-//! `overview` is the text of `cairn --help`, and `suggest` corrects mistyped command lines.
+//! `overview` is the text of `cairn --help`, `suggest` corrects mistyped command lines, and `store` finds a bucket.
 
 mod overview;
+mod store;
 mod suggest;
 
 use std::ffi::OsString;
@@ -52,6 +53,9 @@ pub(crate) struct Args {
     /// Warnings about the command line that have not been printed yet.
     #[arg(skip)]
     pub(crate) warnings: Vec<String>,
+    /// Whether the command uses a bucket in place of a cluster.
+    #[arg(skip)]
+    pub(crate) is_standalone: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -291,6 +295,10 @@ pub(crate) fn try_parse(parser: &mut clap::Command, words: &[OsString]) -> Resul
 
 fn args_of(found: &clap::ArgMatches) -> Result<Args, clap::Error> {
     let mut args = Args { warnings: path_warnings(found), ..Args::from_arg_matches(found)? };
+    if let Some(warnings) = store::warnings(found) {
+        args.is_standalone = true;
+        args.warnings.extend(warnings);
+    }
     match (&mut args.command, found.subcommand()) {
         (Command::Save(save), Some((_, found))) => {
             save.forget_foreign_epoch(found);

@@ -9,6 +9,7 @@
 pub(crate) mod access;
 pub(crate) mod apps;
 pub(crate) mod bucket;
+mod bucket_time;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod embed;

@@ -72,7 +72,7 @@ fn main() -> ExitCode {
         log();
         return serve::single::run(args).into();
     }
-    let output = Output::new(args.globals.output);
+    let output = Output::new(args.globals.output).standalone(args.is_standalone);
     let done = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => {
             log();
@@ -163,7 +163,8 @@ async fn dispatch(
 ) -> Result<u8, Report> {
     let warnings = std::mem::take(&mut args.warnings);
     let warn = || warnings.iter().for_each(|warning| output.warn(warning));
-    let is_resident = matches!(args.command, Command::Run(_) | Command::Attend(_) | Command::Follow(_));
+    let is_resident =
+        matches!(args.command, Command::Run(_) | Command::Attend(_) | Command::Follow(_) | Command::Embed(_));
     let is_deferred = !output.has_notes() && !is_resident;
     if !is_deferred {
         warn();
@@ -198,7 +199,7 @@ async fn run_command(
         Command::Ls(args) => ls::run(&client, args, output).await,
         Command::Show(args) => show::show(&client, args, output).await,
         Command::History(args) => match args.store() {
-            Some(store) => bucket::history(&globals, &store, &args),
+            Some(store) => bucket::history(&globals, &store, &args).await,
             None => show::history(&client, args, output).await,
         },
         Command::Rm(args) => rm::run(&client, args, output).await,
@@ -252,8 +253,8 @@ async fn run_command(
         Command::Global { command: GlobalCommand::Status } => global::status(&client, output).await,
         Command::Global { command: GlobalCommand::Backup(args) } => global::backup(&client, args, output).await,
         Command::Global { command: GlobalCommand::Adopt(args) } => global::adopt(&client, args, output).await,
-        Command::Global { command: GlobalCommand::Key { rotate } } => bucket::key(&globals, rotate),
-        Command::Global { command: GlobalCommand::Verify(args) } => bucket::verify(&globals, args),
+        Command::Global { command: GlobalCommand::Key { rotate } } => bucket::key(&globals, rotate).await,
+        Command::Global { command: GlobalCommand::Verify(args) } => bucket::verify(&globals, args).await,
         Command::Meta { command: MetaCommand::Backup(args) } => meta::backup(&client, args, output).await,
         Command::Meta { command: MetaCommand::Inspect(args) } => meta::inspect(&args, output).await,
         Command::Meta { command: MetaCommand::Restore(args) } => meta::restore(&client, args, output).await,

@@ -15,7 +15,7 @@ use cairn_client_requests::connection::Client;
 use cairn_client_requests::orders::Executed;
 use cairn_client_terminal::destination;
 use cairn_client_terminal::globals::Globals;
-use cairn_client_terminal::output::Output;
+use cairn_client_terminal::output::{Format, Output};
 use cairn_client_terminal::programs::find_cairnd;
 use cairn_client_terminal::progress::ProgressLine;
 use cairn_client_terminal::report::Report;
@@ -25,6 +25,7 @@ use cairn_store::name::Name;
 use cairn_store::segment::Kind;
 use clap::ValueEnum;
 
+use crate::commands::bucket_time::{self, Times};
 use crate::commands::global::args::VerifyArgs;
 use crate::commands::orders::args::RollbackArgs;
 use crate::commands::save::args::SaveArgs;
@@ -70,7 +71,7 @@ pub(crate) async fn take(
     };
     let taken =
         client.take_history(name, options, ProgressLine::default().observer(), on_wait).await.map_err(with_hint)?;
-    taken.ok_or_else(|| Report::internal("the node has not taken the history"))
+    taken.ok_or_else(|| Report::internal("the storage process has not taken the history"))
 }
 
 pub(crate) async fn load(
@@ -92,7 +93,9 @@ pub(crate) async fn load(
     let client = node.client(globals.timeout());
     let choice = take_choice(&mut args.which);
     for name in &args.names.names {
-        client.read_history(name, choice, ProgressLine::default().observer()).await?;
+        let read = client.read_history(name, choice, ProgressLine::default().observer()).await;
+        read.map_err(bucket_time::explain(name, choice))?;
+        bucket_time::note_loaded(&client, name, choice, output).await?;
     }
     segments::load::run(&client, args, output).await
 }
@@ -119,7 +122,10 @@ pub(crate) async fn rollback(
     }
     let options = TakeOptions { roll_back_to: Some(which), replace: true, ..TakeOptions::default() };
     for name in &args.names.names {
-        let Taken { epoch, head, imported, .. } = take(&client, name, options, output).await?;
+        let times = Times::read(store, name, which, output).await?;
+        let taken = take(&client, name, options, output).await;
+        let Taken { epoch, head, imported, .. } = taken.map_err(bucket_time::explain(name, which))?;
+        times.note(name, imported.unwrap_or_default(), output);
         client.release_history(name, false, ProgressLine::default().observer()).await.map_err(Error::unknown)?;
         let executed = Executed { epoch, head: Some(head), by_agent: false };
         output.print(&RolledBack::new(name, imported.unwrap_or_default(), executed))?;
@@ -131,33 +137,40 @@ fn take_choice(which: &mut WhichArgs) -> Which {
     which.version.take().map(Which::Number).or(which.at.take().map(Which::At)).unwrap_or(Which::Newest)
 }
 
-pub(crate) fn history(globals: &Globals, store: &Store, args: &HistoryArgs) -> Result<u8, Report> {
+pub(crate) async fn history(globals: &Globals, store: &Store, args: &HistoryArgs) -> Result<u8, Report> {
     let mut command = store.command(&["history", "list"])?;
     command.args(args.since.map(|since| format!("--since={}", since.0)));
-    delegate(globals, command, [args.name.as_str()])
+    delegate(globals, command, [args.name.as_str()]).await
 }
 
-pub(crate) fn verify(
+pub(crate) async fn verify(
     globals: &Globals,
     VerifyArgs { url, names, repair, unencrypted }: VerifyArgs,
 ) -> Result<u8, Report> {
     let mut command = Store { url, unencrypted }.command(&["history", "verify"])?;
     command.args(repair.then_some("--repair"));
-    delegate(globals, command, names.iter().map(Name::as_str))
+    delegate(globals, command, names.iter().map(Name::as_str)).await
 }
 
-pub(crate) fn key(globals: &Globals, rotate: Option<PathBuf>) -> Result<u8, Report> {
+pub(crate) async fn key(globals: &Globals, rotate: Option<PathBuf>) -> Result<u8, Report> {
     let mut command = Command::new(find_cairnd("install both programs")?.as_ref());
     command.args(["history", "key"]);
-    delegate(globals, command, rotate)
+    delegate(globals, command, rotate).await
 }
 
-/// Replaces this process with `cairnd`. Returns only if that fails.
-fn delegate(
+/// Replaces this process with `cairnd`. With JSON output it waits for `cairnd` instead, because warnings follow a success.
+async fn delegate(
     globals: &Globals,
     mut command: Command,
     operands: impl IntoIterator<Item: AsRef<std::ffi::OsStr>>,
 ) -> Result<u8, Report> {
     command.args(globals.output.to_possible_value().iter().flat_map(|format| ["-o", format.get_name()]));
-    Err(Report::io("cannot start cairnd")(command.arg("--").args(operands).exec()))
+    command.arg("--").args(operands);
+    let failed = Report::io("cannot start cairnd");
+    if globals.output == Format::Table {
+        return Err(failed(command.exec()));
+    }
+    let status = tokio::process::Command::from(command).kill_on_drop(true).status().await.map_err(failed)?;
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    code.ok_or_else(|| Report::internal(format!("cairnd has ended with {status}")))
 }

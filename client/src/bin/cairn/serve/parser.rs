@@ -25,7 +25,12 @@ impl Parser {
 
     pub(super) fn parse(&mut self, words: Vec<OsString>) -> Result<Args, Report> {
         if let Some((_, globals, save)) = self.remembered.iter().find(|(earlier, ..)| *earlier == words) {
-            return Ok(Args { globals: globals.clone(), command: Command::Save(save.clone()), warnings: Vec::new() });
+            return Ok(Args {
+                globals: globals.clone(),
+                command: Command::Save(save.clone()),
+                is_standalone: false,
+                warnings: Vec::new(),
+            });
         }
         let args = args::try_parse(&mut self.definition, &words).map_err(|error| Report::usage(&error))?;
         if !is_served(&args.command) {
