@@ -36,7 +36,7 @@ use tokio::sync::oneshot;
 pub use cairn_store::disk::{Disk, ReadAt, SegmentWriter};
 
 pub use crate::env::catalogue::Catalogue;
-pub use objects::{Checkpoint, Listed, ObjectError, Objects, PART_BYTES, Tag, Upload};
+pub use objects::{Checkpoint, Listed, ObjectError, Objects, Observed, PART_BYTES, Tag, Upload};
 pub use pace::Pace;
 pub use seeded::seeded;
 

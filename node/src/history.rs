@@ -5,7 +5,7 @@
 //! service::history ─► Tip ─► download ─► Raft: Import ─► Uploader takes the head
 //! ```
 //!
-//! - `setup`: the store, the keys and the node's role; `errors`: the messages for users;
+//! - `setup`: the store, the keys and the node's role; `fitness`: the check of the store; `errors`: the messages for users;
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
 //! - `restarts`, `outage`, `untaken`: the facts about its earlier runs and attempts that a node needs for a take;
 //! - `drafts`: the record of its unfinished uploads;
@@ -16,6 +16,7 @@ mod aliases;
 mod download;
 mod drafts;
 mod errors;
+mod fitness;
 mod outage;
 mod recall;
 mod restarts;
@@ -27,14 +28,14 @@ mod untaken;
 mod uploader;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node_history::format::head::{Hold, Terms};
 use cairn_node_history::{Found, History, Tip, Writer};
-use cairn_store::id::{SegmentId, TierId};
+use cairn_store::id::SegmentId;
 use cairn_store::level::Level;
 use cairn_store::meta::State;
 use cairn_store::name::Name;
@@ -113,14 +114,6 @@ impl Histories {
         History::new(Arc::new(host), self.setup.secrets.clone(), name)
     }
 
-    /// Returns the id of the store. Without its mark, an unmounted directory would look like an empty history.
-    fn tier(&self) -> Result<TierId, Error> {
-        self.global.readable().map(|(_, tier)| tier).map_err(|error| {
-            Error::unavailable(error.to_string())
-                .hint("check the URL, the credentials and the network, or that this user may write to the directory")
-        })
-    }
-
     /// Reads a history's tip, and then the cluster's state, which therefore has all of its own uploads.
     pub(crate) async fn read_tip(&self, name: &Name) -> Result<(Tip, State), Error> {
         self.record_start().await?;
@@ -156,18 +149,6 @@ impl Histories {
             return Err(Error::unavailable("histories need a finished upgrade").hint("see `cairn cluster upgrade`"));
         }
         Ok(state)
-    }
-
-    /// Returns a lower bound on the time for which a head has been unchanged, by the store's clock.
-    pub(crate) async fn age_of_head(&self, name: &Name) -> Result<Duration, Error> {
-        self.probe(name).await?;
-        self.briefly(self.history(name).age_at_probe()).await.map_err(|error| explain(name, error))
-    }
-
-    async fn probe(&self, name: &Name) -> Result<(), Error> {
-        self.briefly(self.history(name).probe()).await.map_err(|error| explain(name, error))?;
-        self.is_probed.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Marks a history whose segment this cluster has removed, so that no agent imports it again. It can be repeated.
@@ -207,6 +188,7 @@ impl Histories {
     }
 
     async fn take_as_removed(&self, name: &Name, found: Found) -> Result<Writer, Error> {
+        self.probe_once(name).await?;
         let terms = Terms { hold: Hold::Removed, ..found.head.terms.clone() };
         self.unless_stalled(Writer::take(&self.history(name), Some(found), terms))
             .await

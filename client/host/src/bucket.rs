@@ -6,7 +6,8 @@
 //!
 //! - `args`: the flags; `node`: the embedded node, a child process; `query`: reads a store without a node;
 //! - `lineage`: decides whether the local files continue the history;
-//! - `session`: the steps before, during and after one run of the agent; `progress`: its lines about transfers.
+//! - `session`: the steps before, during and after one run of the agent; `progress`: its lines about transfers;
+//! - `traits`: the warnings about a store.
 
 mod args;
 mod lineage;
@@ -14,6 +15,8 @@ mod node;
 mod progress;
 mod query;
 pub(crate) mod session;
+mod traits;
 
 pub use args::{Store, ToArgs, store_url};
 pub use node::{Coupling, EmbeddedNode, LEASE_DEFAULT, connect, with_hint};
+pub use traits::store_warnings;

@@ -5,6 +5,7 @@ use std::io;
 use cairn_store::segment::Version;
 
 use crate::format::flaw::Flaw;
+use crate::probe::Unfit;
 
 /// A failed operation on a history.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +49,7 @@ pub enum Error {
     /// An upload would go back, or give one number to two contents.
     #[error("version {0} does not continue the history, which has reached version {1}")]
     NotNext(Version, Version),
-    /// The store cannot keep two writers apart.
-    #[error("the store ignores the condition of a write")]
-    Unconditional,
+    /// The store cannot hold a history.
+    #[error(transparent)]
+    Unfit(#[from] Unfit),
 }

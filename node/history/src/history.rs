@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_store::name::Name;
@@ -20,15 +19,13 @@ use crate::format::secrets::Secrets;
 use crate::format::step::{Step, end_of};
 use crate::host::{Host, Tag};
 use crate::plan::{self, Listing, Routes};
+use crate::probe::PROBE;
 
 /// The directory of all histories.
 pub const FOLDER: &str = "names";
-const HEAD: &str = "head";
-const PROBE: &str = "probe";
+pub(crate) const HEAD: &str = "head";
 /// Maximum number of objects of one name: three months of one upload a second.
 const OBJECTS_MAX: usize = 1 << 23;
-/// Precision of a store's time stamps, in milliseconds.
-const STAMP_MS: u64 = 1000;
 
 /// A handle to the history of one name.
 #[derive(Clone)]
@@ -36,7 +33,7 @@ pub struct History {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) secrets: Secrets,
     pub(crate) name: Name,
-    folder: String,
+    pub(crate) folder: String,
     pub(crate) downloaded: Arc<AtomicU64>,
 }
 
@@ -84,30 +81,6 @@ impl History {
     pub async fn versions(&self) -> Result<Vec<(Version, WallTime)>, Error> {
         let Some((found, listing)) = self.survey().await? else { return Ok(Vec::new()) };
         Ok(Routes::new(&plan::live(&found.head, &listing)).ends().map(|step| (step.to, step.time)).collect())
-    }
-
-    /// Checks that the store refuses a write whose condition fails. Several machines may probe concurrently.
-    pub async fn probe(&self) -> Result<(), Error> {
-        let key = self.key(PROBE);
-        let write = |tag| self.host.replace(&key, tag, Bytes::copy_from_slice(&self.host.random()));
-        write(None).await?;
-        let found = self.host.read_tagged(&key, FRAME_BYTES as u64).await?;
-        let (_, tag) = found.ok_or_else(|| self.unreadable(PROBE, Flaw::Missing))?;
-        // The tag is stale after this write, whether it succeeds or another one was faster.
-        write(Some(&tag)).await?;
-        match write(Some(&tag)).await?.or(write(None).await?) {
-            Some(_) => Err(Error::Unconditional),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns a lower bound on the time from the head's last change to the last probe, by the store's clock.
-    pub async fn age_at_probe(&self) -> Result<Duration, Error> {
-        // The names of all steps sort before this key.
-        let entries: Vec<_> = self.host.list(&self.folder, &self.key("a")).try_collect().await?;
-        let stamp = |name| entries.iter().find(|entry| entry.key == self.key(name)).map(|entry| entry.modified.0);
-        let age = stamp(PROBE).zip(stamp(HEAD)).map_or(0, |(probe, head)| probe.saturating_sub(head));
-        Ok(Duration::from_millis(age.saturating_sub(STAMP_MS)))
     }
 
     /// Lists all objects, and then reads the head, which therefore knows each of their writers unless it is stale.

@@ -23,6 +23,7 @@
 //! - [`mod@format`]: the stored bytes, which `FORMAT.md` specifies; [`host`]: all IO;
 //! - `plan`: paths, compaction and retention, without IO; `changes`: the ranges of a patch;
 //! - `history`: one name's head and listing; `upload`, `download`: one object; `drafts`: unfinished uploads;
+//! - `probe`: the check of the store;
 //! - `succession`: which cluster may continue a history; `restart`: the evidence of a single machine;
 //! - `safety`: the pins that expire; `alias`: a second name;
 //! - `writer`, `restore`, `verify`, `repair`: the operations.
@@ -36,6 +37,7 @@ pub mod format;
 mod history;
 pub mod host;
 mod plan;
+mod probe;
 mod repair;
 mod restart;
 mod restore;
@@ -54,6 +56,7 @@ pub use error::Error;
 pub use format::note::SafetyNote;
 pub use history::{FOLDER, Found, History};
 pub use plan::Choice;
+pub use probe::Unfit;
 pub use repair::{Repaired, repair_head};
 pub use restart::{Restart, Restarts};
 pub use restore::Restore;

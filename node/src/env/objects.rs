@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cairn_node_history::Unfit;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,11 @@ pub trait Objects: Send + Sync {
     /// Returns the time since the bytes of any large request have moved, if the store can observe that.
     fn idle_for(&self) -> Duration {
         Duration::MAX
+    }
+
+    /// Returns the facts that the store's options and its replies so far have shown.
+    fn observed(&self) -> Observed {
+        Observed::default()
     }
 
     /// Creates a small object. Returns `false` if it already exists; it is never overwritten.
@@ -108,6 +114,17 @@ pub struct Checkpoint {
     pub parts: Vec<String>,
 }
 
+/// The known facts about a store.
+#[derive(Clone, Debug, Default)]
+pub struct Observed {
+    /// Whether it keeps replaced and deleted objects.
+    pub is_versioned: bool,
+    /// Whether a read before each write stands in for its condition, because of `conditional_put=disabled`.
+    pub skips_conditions: bool,
+    /// The reason why it has refused the last small write, if no retry helps.
+    pub unfit: Option<Unfit>,
+}
+
 /// An upload in progress. Dropping it creates no object, but a later upload with the same key and size may resume it.
 #[async_trait]
 pub trait Upload: Send {
@@ -152,6 +169,9 @@ pub enum ObjectError {
     /// An unfinished upload can never be completed, and has to start over.
     #[error("{0}")]
     Discarded(String),
+    /// The store cannot serve such a request.
+    #[error("{0}; {hint}", hint = .0.hint())]
+    Unfit(Unfit),
     /// The store is unreachable, throttled, failing, full or missing.
     #[error("{0}")]
     Failed(String),

@@ -33,7 +33,11 @@ pub struct HistoryHost {
 impl From<ObjectError> for Error {
     fn from(error: ObjectError) -> Self {
         let text = error.to_string();
-        if matches!(error, ObjectError::Denied(_)) { Self::Denied(text) } else { Self::Store(text) }
+        match error {
+            ObjectError::Denied(_) => Self::Denied(text),
+            ObjectError::Unfit(unfit) => Self::Unfit(unfit),
+            _ => Self::Store(text),
+        }
     }
 }
 

@@ -22,9 +22,12 @@ pub fn explain(name: &Name, error: Failed) -> Error {
         Failed::Unreadable { flaw: Flaw::Locked(_), .. } => {
             (Code::Denied, "set CAIRN_GLOBAL_KEY to the key file that has written it".into())
         }
-        Failed::Unreadable { flaw: Flaw::Unencrypted, .. } => {
-            (Code::Denied, "if it was written without a key, pass --unencrypted".into())
-        }
+        Failed::Unreadable { flaw: Flaw::Unencrypted, .. } => (
+            Code::Denied,
+            "pass --unencrypted only if you know that it was written without a key: anyone who can write to the bucket \
+             can forge such an object, and that flag is what a forger would want"
+                .into(),
+        ),
         Failed::Unreadable { flaw: Flaw::Newer(_), .. } => (Code::Invalid, "install a newer release".into()),
         Failed::Broken { intact: Some(version), .. } => (
             Code::Corrupt,
@@ -39,13 +42,13 @@ pub fn explain(name: &Name, error: Failed) -> Error {
             (Code::Corrupt, "see `cairn global verify URL`, and bring the damaged objects back".into())
         }
         Failed::NoVersion => (Code::NotFound, format!("list its versions with `cairn history {name} --from URL`")),
-        Failed::Unconditional => (Code::Invalid, "use a store that supports If-Match and If-None-Match".into()),
+        Failed::Unfit(unfit) => (Code::Invalid, unfit.hint().into()),
     };
     Error::new(code, message).hint(hint)
 }
 
 pub(super) fn superseded(name: &Name) -> Error {
-    Error::new(Code::Conflict, format!("another machine or cluster has taken the history of {name}"))
+    Error::new(Code::Conflict, format!("another writer has taken the history of {name}"))
         .hint("check the local state for changes that were not uploaded")
 }
 

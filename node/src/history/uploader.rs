@@ -6,7 +6,6 @@ mod safety;
 mod unfinished;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -88,9 +87,7 @@ impl Uploader {
     /// Takes the head, unless the history has changed since `tip`. The caller has the name's turn, and has checked R26.
     pub(crate) async fn take(&self, tip: &Tip, state: &State) -> Result<Arc<Writer>, Error> {
         let Self { node, name, .. } = self;
-        if !node.is_probed.load(Ordering::Relaxed) {
-            node.probe(name).await?;
-        }
+        node.probe_once(name).await?;
         let terms = Terms {
             cluster: node.cluster.id(),
             segment: self.segment,
@@ -339,7 +336,7 @@ impl Uploader {
         if !is_outdated && tip.is_continued_by(&state, segment) && tip.admission(&state, segment) == Admission::Free {
             if self.node.lease_of_other_boot(&tip).is_some() {
                 return Err(Error::unavailable(
-                    "the lease of an earlier boot, or of a copy of this node, has not ended",
+                    "the lease of an earlier boot, or of a copy of this machine, has not ended",
                 ));
             }
             return self.take(&tip, &state).await;

@@ -149,6 +149,7 @@ fn judge_of<'a>(
         voters: voters(&core.now()),
         reports,
         has_quorum,
+        has_unfenced_store: core.histories.as_ref().is_some_and(|histories| histories.is_unfenced()),
         now: core.env.clock.now(),
         wall: core.env.clock.wall(),
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client_protocol::api::history::{
-    HistoryStatus, LastAlias, PurgeHistory, ReadHistory, ReleaseHistory, RemoveIfUploaded, Resolved, SetAlias,
-    TakeHistory, Taking,
+    CheckStore, HistoryStatus, LastAlias, PurgeHistory, ReadHistory, ReleaseHistory, RemoveIfUploaded, Resolved,
+    SetAlias, StoreTraits, TakeHistory, Taking,
 };
 use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
 use cairn_client_protocol::backoff::Backoff;
@@ -138,6 +138,14 @@ impl Service {
             uploading: uploader.as_ref().and_then(|it| it.uploading()),
             upkeep_failure: uploader.and_then(|it| it.upkeep_failure()),
         })
+    }
+
+    pub(super) async fn check_store(&self, request: CheckStore) -> Result<Option<StoreTraits>, Error> {
+        let histories = self.histories(|role| role != HistoryRole::Reader)?;
+        if let Some(name) = &request.probe {
+            retry(&self.core.env, request.wait, &|| histories.probe_once(name).boxed()).await?;
+        }
+        Ok(histories.traits())
     }
 
     pub(super) async fn set_alias(&self, SetAlias { name, alias, labels }: SetAlias) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! The agent's requests for its history: before it claims the name, while it runs, and after its last save.
 
-use std::path::{Path, absolute};
+use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_client_agent::driver::{AgentConfig, REQUEST_MAX};
 use cairn_client_agent::machine::{Lineage, Topic};
 use cairn_client_files::annex;
-use cairn_client_protocol::api::history::{HistoryStatus, ShowHistory, TakeOptions, Taken};
+use cairn_client_protocol::api::history::{CheckStore, HistoryStatus, ShowHistory, TakeOptions, Taken};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_protocol::fault::Fault;
 use cairn_client_requests::connection::Client;
@@ -18,7 +18,7 @@ use sd_notify::NotifyState;
 use tokio::time::{Instant, sleep};
 
 use super::progress::{UploadLog, showing};
-use super::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, lineage, with_hint};
+use super::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, lineage, store_warnings, with_hint};
 use crate::linux::End;
 use crate::local_node::Home;
 use crate::note::Notes;
@@ -39,6 +39,9 @@ pub(crate) struct Session<'a> {
     pub(crate) node: EmbeddedNode,
     /// Whether uploads fail or are overdue.
     pub(crate) is_behind: Arc<AtomicBool>,
+    has_reported_store: AtomicBool,
+    /// The node's directory.
+    dir: PathBuf,
     options: TakeOptions,
     config: &'a AgentConfig,
     state: &'a StatePath,
@@ -77,7 +80,16 @@ impl<'a> Session<'a> {
         .await?;
         let options = args.take_options(state.kind().unwrap_or(Kind::File));
         let options = TakeOptions { standby, offline_after_release: starts_offline, ..options };
-        Ok(Self { node, is_behind: Arc::default(), options, config, state, notes })
+        Ok(Self {
+            node,
+            is_behind: Arc::default(),
+            has_reported_store: false.into(),
+            dir,
+            options,
+            config,
+            state,
+            notes,
+        })
     }
 
     /// Takes the history, runs the agent, and releases the history. The caller has the lock on the state.
@@ -138,11 +150,23 @@ impl<'a> Session<'a> {
         let Self { config, state, notes, options, .. } = self;
         let client = self.node.client(config.settings.timeout.unwrap_or(TAKE_TIMEOUT));
         let offline = lineage::read(state).map(|lineage| lineage.segment).filter(|_| !options.standby);
-        let taken = take(&client, config, TakeOptions { offline, ..*options }, notes).await.map_err(with_hint)?;
-        let taken = taken.ok_or_else(|| Report::internal("the embedded node has no history"))?;
+        // A standby may wait for months.
+        let report_store = async {
+            while !self.report_store().await {
+                sleep(STATUS_INTERVAL).await;
+            }
+            std::future::pending().await
+        };
+        let taken = tokio::select! {
+            taken = take(&client, config, TakeOptions { offline, ..*options }, notes) => taken.map_err(with_hint)?,
+            never = report_store => never,
+        };
+        let taken = taken.ok_or_else(|| Report::internal("the history was not taken"))?;
+        self.report_store().await;
         // A directory of an earlier release would have no safety pins until its node has run for a day.
         if let Err(error) = client.finish_upgrade().await {
-            let text = format!("warning: safety pins need an upgrade of the node's directory, which failed: {error}");
+            let text =
+                format!("warning: safety pins need an upgrade of {}, which failed: {error}", self.dir.display());
             notes.say(Topic::Waiting, None, None, &text);
         }
         if taken.head == Version::NONE {
@@ -166,12 +190,8 @@ impl<'a> Session<'a> {
         loop {
             let status = match self.status(&client).await {
                 Err(error) if error.code == Code::NotFound => {
-                    return self.notes.say(
-                        Topic::Lost,
-                        None,
-                        None,
-                        "the embedded node has lost its directory: stopping",
-                    );
+                    let text = format!("the local copies in {} are gone: stopping", self.dir.display());
+                    return self.notes.say(Topic::Lost, None, None, &text);
                 }
                 Ok(status) if status.is_superseded => {
                     return self.notes.say(
@@ -184,6 +204,8 @@ impl<'a> Session<'a> {
                 status => status,
             };
             self.report(status.as_ref().map_or_else(|error| Some(error.to_string()), trouble));
+            // The start may have been offline.
+            self.report_store().await;
             let mut is_idle = false;
             if let Ok(status) = &status {
                 let uploads = uploads.get_or_insert_with(|| UploadLog::new(status.stored != Version::NONE));
@@ -202,6 +224,19 @@ impl<'a> Session<'a> {
             has_reported_upkeep = upkeep_failure.is_some();
             sleep(if is_idle { IDLE_STATUS_INTERVAL } else { STATUS_INTERVAL }).await;
         }
+    }
+
+    /// Prints the warnings about the store once. Returns `false` while the node has not checked the store.
+    async fn report_store(&self) -> bool {
+        if self.has_reported_store.load(Ordering::Relaxed) {
+            return true;
+        }
+        let Ok(Some(traits)) = self.node.client(REQUEST_MAX).send(&CheckStore::default()).await else { return false };
+        for warning in store_warnings(traits, self.options.standby) {
+            self.notes.say(Topic::Waiting, None, None, &format!("warning: {warning}"));
+        }
+        self.has_reported_store.store(true, Ordering::Relaxed);
+        true
     }
 
     fn report(&self, trouble: Option<String>) {

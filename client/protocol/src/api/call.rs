@@ -68,6 +68,7 @@ macro_rules! with_calls {
             history::TakeHistory => "take_history" -> Progress<api::history::Taking>, changes;
             history::ReadHistory => "read_history" -> Progress<()>, changes;
             history::ShowHistory => "show_history" -> api::history::HistoryStatus, reads;
+            history::CheckStore => "check_store" -> Option<api::history::StoreTraits>, reads;
             history::ReleaseHistory => "release_history" -> Progress<()>, changes;
             history::RegisterNew => "register_new" -> (), changes;
             history::PurgeHistory => "purge_history" -> Progress<()>, changes;

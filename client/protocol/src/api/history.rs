@@ -151,6 +151,26 @@ pub struct Uploading {
     pub is_compaction: bool,
 }
 
+/// Requests the traits of the contacted node's store. Since release 0.5.0.
+///
+/// The reply is `None` until the node has checked the store, which it does before it takes a history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckStore {
+    /// The name in whose directory the node checks the store now, unless it has done so. `None` sends no request to it.
+    pub probe: Option<Name>,
+    /// Time for which the node retries.
+    pub wait: Duration,
+}
+
+/// The traits of a usable store that need the user's attention.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreTraits {
+    /// Whether the store keeps replaced and deleted objects.
+    pub is_versioned: bool,
+    /// Whether the node writes without conditions, because of `conditional_put=disabled`.
+    pub skips_conditions: bool,
+}
+
 /// Uploads and confirms the newest version of an embedded node, and then leaves the history to other machines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseHistory {

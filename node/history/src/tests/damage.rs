@@ -1,4 +1,4 @@
-//! Damaged and missing objects, changed secrets, and a store without conditions.
+//! Damaged and missing objects, and changed secrets.
 
 use std::assert_matches;
 use std::sync::Arc;
@@ -125,15 +125,6 @@ fn earlier_secret_is_needed_until_its_versions_expire() {
     assert_eq!(needed(), [Secret([2; 32]).id()].into());
     machine.restart(&[2]);
     machine.assert_restorable();
-}
-
-#[test]
-fn probe_finds_a_store_that_ignores_conditions() {
-    let store = Memory::default();
-    block_on(history(&store, &[1]).probe()).unwrap();
-    assert_eq!(block_on(history(&store, &[1]).head()).unwrap(), None);
-    store.shelf().ignores_conditions = true;
-    assert_matches!(block_on(history(&store, &[1]).probe()), Err(Error::Unconditional));
 }
 
 #[test]

@@ -28,6 +28,10 @@ pub(super) struct Shelf {
     pub(super) seed: u64,
     pub(super) has_faults: bool,
     pub(super) ignores_conditions: bool,
+    /// Whether every write that names a tag is refused.
+    pub(super) refuses_tags: bool,
+    /// The objects that tagged reads return in place of the current ones.
+    pub(super) cache: Option<BTreeMap<String, (Bytes, WallTime)>>,
     pub(super) requests: usize,
     /// Number of requests after which none arrives, as if the writer were killed.
     pub(super) requests_left: Option<usize>,
@@ -124,7 +128,8 @@ impl Host for Memory {
         if self.shelf().denied.is_some_and(|start| key.starts_with(start)) {
             return Err(Error::Denied("403".into()));
         }
-        Ok(self.shelf().objects.get(key).map(|(bytes, _)| (bytes.clone(), tag_of(bytes))))
+        let shelf = self.shelf();
+        Ok(shelf.cache.as_ref().unwrap_or(&shelf.objects).get(key).map(|(bytes, _)| (bytes.clone(), tag_of(bytes))))
     }
 
     async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, Error> {
@@ -132,6 +137,7 @@ impl Host for Memory {
         let (key, tag) = (key.to_owned(), tag.cloned());
         let write = move |shelf: &mut Shelf| {
             let holds = shelf.ignores_conditions || shelf.objects.get(&key).map(|(old, _)| tag_of(old)) == tag;
+            let holds = holds && !(shelf.refuses_tags && tag.is_some());
             shelf.objects.extend(holds.then(|| (key.clone(), (bytes.clone(), shelf.now))));
             holds
         };

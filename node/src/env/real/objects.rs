@@ -2,13 +2,14 @@
 //!
 //! - `options`: the URL and the environment variables;
 //! - `http`, `line`: the time-outs, the rate and the concurrency of requests;
-//! - `bucket`: writes over HTTP, and their verification;
+//! - `bucket`: writes over HTTP, and their verification; `checksums`: the checksums that an S3 store may demand;
 //! - `directory`, `threads`: a store in a directory, and the threads that access it;
 //! - `draft`, `conditional`: its temporary files, and its conditional writes;
 //! - `upload`: uploads in one request, in parts, or through a temporary file;
 //! - `error`: error messages.
 
 mod bucket;
+mod checksums;
 mod conditional;
 mod directory;
 mod draft;
@@ -31,7 +32,7 @@ use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::env::{Checkpoint, Listed, ObjectError, Objects, Tag, Upload};
+use crate::env::{Checkpoint, Listed, ObjectError, Objects, Observed, Tag, Upload};
 use bucket::Bucket;
 use directory::Directory;
 use error::{describe, failed, is_refusal, not_written};
@@ -70,7 +71,7 @@ impl StoredObjects {
             Builder::Folder(root) => {
                 Backend::Directory(Directory::new(root).map_err(|e| format!("cannot start its threads: {e}"))?)
             }
-            Builder::S3(builder) => opened(builder.build().map(|store| Bucket::new(store, check)))?,
+            Builder::S3(builder) => opened(Bucket::s3(builder, check))?,
             Builder::Azure(builder) => opened(builder.build().map(|store| Bucket::new(store, check)))?,
             Builder::Google(builder) => {
                 opened(builder.build().map(|store| Bucket::new(store, check).with_generations()))?
@@ -134,26 +135,31 @@ impl Objects for StoredObjects {
         self.line.idle_for()
     }
 
+    fn observed(&self) -> Observed {
+        match &self.backend {
+            Backend::Bucket(bucket) => bucket.observed(),
+            Backend::Directory(_) => Observed::default(),
+        }
+    }
+
     async fn create(&self, key: &str, bytes: Bytes) -> Result<bool, ObjectError> {
         let path = self.path(key);
-        let created = match &self.backend {
-            Backend::Bucket(bucket) => self.line.turn(bytes.len()).await.send(bucket.create(&path, bytes)).await,
+        match &self.backend {
+            Backend::Bucket(bucket) => {
+                let created = self.line.turn(bytes.len()).await.send(bucket.create(&path, bytes)).await;
+                bucket.classify(is_created(created))
+            }
             Backend::Directory(directory) => {
                 directory.check(key).await?;
                 self.line.pace(bytes.len()).await;
-                directory.create(path, bytes).await
+                is_created(directory.create(path, bytes).await).map_err(not_written)
             }
-        };
-        match created {
-            Ok(()) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(not_written(error)),
         }
     }
 
     async fn replace(&self, key: &str, tag: Option<&Tag>, bytes: Bytes) -> Result<Option<Tag>, ObjectError> {
         match &self.backend {
-            Backend::Bucket(bucket) => bucket.replace(&self.path(key), tag, bytes).await.map_err(not_written),
+            Backend::Bucket(bucket) => bucket.classify(bucket.replace(&self.path(key), tag, bytes).await),
             Backend::Directory(directory) => {
                 directory.check(key).await?;
                 directory.replace(self.path(key), tag.cloned(), bytes).await.map_err(not_written)
@@ -172,8 +178,11 @@ impl Objects for StoredObjects {
             return Err(ObjectError::Failed(format!("{key} has {} bytes, and can have {bytes_max}", meta.size)));
         }
         let bytes = self.run(found.bytes()).await.map_err(failed)?;
-        let tag = match self.backend {
-            Backend::Bucket(_) => bucket::tag_of(meta.e_tag, meta.version),
+        let tag = match &self.backend {
+            Backend::Bucket(bucket) => {
+                bucket.note_version(meta.version.as_deref());
+                bucket::tag_of(meta.e_tag, meta.version)
+            }
             Backend::Directory(_) => conditional::tag_of(&bytes),
         };
         Ok((bytes, tag))
@@ -270,6 +279,13 @@ impl Objects for StoredObjects {
             Backend::Bucket(_) => Ok(()),
             Backend::Directory(directory) => directory.delete_leftovers(folder).await.map_err(failed),
         }
+    }
+}
+
+fn is_created(result: object_store::Result<()>) -> object_store::Result<bool> {
+    match result {
+        Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+        result => result.map(|()| true),
     }
 }
 

@@ -55,6 +55,8 @@ pub(super) struct Judge<'a> {
     pub(super) reports: &'a BTreeMap<NodeId, Arc<MemberReport>>,
     /// Whether `state` is up to date. Otherwise a missing agent may just be beyond a partition.
     pub(super) has_quorum: bool,
+    /// Whether this node serves an agent with `--to` and `--standby`, and writes without conditions.
+    pub(super) has_unfenced_store: bool,
     /// This node's monotonic clock.
     pub(super) now: Duration,
     pub(super) wall: WallTime,

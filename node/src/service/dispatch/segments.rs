@@ -4,8 +4,8 @@ use cairn_client_protocol::api::agent::{CloseLog, ReviveLease, SendReport, ShowF
 use cairn_client_protocol::api::apps::ListApps;
 use cairn_client_protocol::api::file::{Load, Save, ShowAttributes};
 use cairn_client_protocol::api::history::{
-    FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, RemoveIfUploaded, ResolveAlias, SetAlias,
-    ShowAlias, ShowHistory, TakeHistory,
+    CheckStore, FinishUploads, PurgeHistory, ReadHistory, RegisterNew, ReleaseHistory, RemoveIfUploaded,
+    ResolveAlias, SetAlias, ShowAlias, ShowHistory, TakeHistory,
 };
 use cairn_client_protocol::api::short::{RemoveIfNewest, ShowSegment};
 use cairn_client_protocol::api::steer::{AdvanceOrder, AwaitOrder, PostOrder, RollBack, SetRule, ShowSteering};
@@ -249,6 +249,12 @@ impl Handle for ReadHistory {
 impl Handle for ShowHistory {
     async fn handle(self, service: &Service) -> Reply<Self> {
         service.guard(Asked::operate("show history", &self.name), service.show_history(&self.name)).await
+    }
+}
+
+impl Handle for CheckStore {
+    async fn handle(self, service: &Service) -> Reply<Self> {
+        service.guard(Asked::operate("check store", ""), service.check_store(self)).await
     }
 }
 

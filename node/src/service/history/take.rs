@@ -153,6 +153,9 @@ impl Take<'_> {
             Admission::AfterLease(lease) => {
                 let lease = lease.min(LEASE_MAX);
                 let leased = |left| Taking::Leased { tag: found.tag.0.clone(), left };
+                if options.standby {
+                    self.histories.refuse_unfit(name).await?;
+                }
                 let rest = self.histories.rest_after_outage(name, &found.tag, lease).await?;
                 if expired.as_ref() == Some(&found.tag.0) {
                     return Ok((!rest.is_zero()).then(|| leased(rest)));
@@ -183,6 +186,7 @@ impl Take<'_> {
             .hint("load the versions that you need, and then replace them with --force"));
         }
         self.service.core.storage.check_restored().await?;
+        self.histories.refuse_unfit(name).await?;
         let mirrored = tip.head().filter(|_| self.histories.setup.is_mirrored());
         let (pins, kept) = mirrored.map(|head| (head.pins.clone(), head.kept.clone())).unwrap_or_default();
         let wanted = Wanted {
@@ -282,7 +286,9 @@ impl Take<'_> {
     async fn propose(&self, command: Command) -> Result<(), Error> {
         let Service { core, caller } = self.service;
         match core.cluster.propose_and_see(command.by(caller.who()), self.histories.deadline()).await? {
-            Err(Rejection::NameTaken { .. }) => Err(Error::unavailable("another node has just registered the name")),
+            Err(Rejection::NameTaken { .. }) => {
+                Err(Error::unavailable("another request has just registered the name"))
+            }
             reply => answer(core, &self.request.name, reply).map(drop),
         }
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
-use cairn_client_protocol::api::history::{StoredNames, TakeOptions};
+use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, store_warnings, with_hint};
+use cairn_client_protocol::api::history::{CheckStore, StoredNames, TakeOptions};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_client_requests::claim::ClaimOptions;
 use cairn_client_requests::connection::Client;
@@ -34,6 +34,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of listings. The previous machine may add names until they are taken.
 const LISTINGS_MAX: usize = 8;
 const CONCURRENT_RELEASES: usize = 16;
+/// The name in whose directory a store without histories is checked. It gets no history.
+const PROBED_NAME: &str = "cairn-check";
 /// Fewest bytes of a download for each line of progress. Python shows those lines as warnings.
 const PROGRESS_BYTES_MIN: u64 = 16 << 20;
 
@@ -65,6 +67,7 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     let client = node.client(globals.timeout());
     let serve = async {
         take_all(&client, &store, &bucket).await?;
+        check_store(&client).await?;
         output.print_line(&serde_json::json!({ "endpoint": node.endpoint(), "url": store.url }))?;
         node.keep_running().await
     };
@@ -79,6 +82,16 @@ pub(crate) async fn run(globals: &Globals, args: EmbedArgs, output: &Output) -> 
     // The directory would stay bound to a mistyped URL.
     let _ = new_dir.filter(|_| ended.is_err()).map(std::fs::remove_dir_all);
     ended
+}
+
+/// Refuses an unfit store before the application's first save, and logs the warnings about any other.
+async fn check_store(client: &Client) -> Result<(), Report> {
+    let request = CheckStore { probe: PROBED_NAME.parse().ok(), wait: client.wait() };
+    let traits = client.send(&request).await.map_err(with_hint)?;
+    for warning in traits.into_iter().flat_map(|traits| store_warnings(traits, false)) {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
 }
 
 /// Gives the node the names that the bucket has, and uploads those that it lacks.

@@ -3,18 +3,29 @@
 //! Some S3-compatible stores ignore both the signed hash of a request and its checksum header, and others reject that
 //! header. Most reply with the MD5 digest of the bytes they received, as the ETag. An upload therefore counts as
 //! verified if its ETag matches. Otherwise it is sent again, and if that does not help, callers read uploads back.
+//!
+//! Ceph's gateway returns an ETag in quotes, but many releases accept it in `If-Match` only without them. The first
+//! replacement that succeeds settles the form. That is the one of a history's probe, which then checks that the store
+//! refuses an outdated ETag in the same form.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use cairn_node_history::Unfit;
 use md5::{Digest, Md5};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{Error, MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutResult, Result, UpdateVersion};
 
-use crate::env::Tag;
+use super::checksums::Checksums;
+use super::error::{describe, is_about_checksum, is_not_implemented, not_written};
+use crate::env::{ObjectError, Observed, Tag};
+
+/// Lengths of the hexadecimal ids with which Cloudflare R2 and Garage reply to writes, although they keep no versions.
+const WRITE_ID_DIGITS: [usize; 2] = [32, 64];
 
 /// How uploads are verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,8 +45,15 @@ pub(super) struct Bucket {
     check: UploadCheck,
     /// Whether every upload so far has been verified.
     is_verified: AtomicBool,
-    /// Guards the warning about versioning. `None` if the store returns version ids even without versioning.
-    versioning: Option<Once>,
+    /// Whether a reply has shown versioning. `None` if the store returns version ids even without versioning.
+    is_versioned: Option<AtomicBool>,
+    /// The client that writes to an S3 store. `None` for other stores.
+    checksums: Option<Arc<Checksums>>,
+    skips_conditions: bool,
+    /// Whether `If-Match` has its ETag without quotes. Empty until that is known.
+    drops_quotes: OnceLock<bool>,
+    /// See [`Observed::unfit`].
+    unfit: Mutex<Option<Unfit>>,
 }
 
 impl Bucket {
@@ -44,14 +62,57 @@ impl Bucket {
         Self::of_parts(store.clone(), store, check)
     }
 
+    /// Opens an S3 store, and adapts to its demands.
+    pub(super) fn s3(builder: AmazonS3Builder, check: UploadCheck) -> Result<Self> {
+        let conditions = builder.get_config_value(&AmazonS3ConfigKey::ConditionalPut);
+        let store = builder.clone().build()?;
+        let checksums = Arc::new(Checksums::new(store.clone(), builder));
+        Ok(Self {
+            checksums: Some(checksums.clone()),
+            skips_conditions: conditions.is_some_and(|value| value.trim() == "disabled"),
+            drops_quotes: OnceLock::new(),
+            ..Self::of_parts(Arc::new(store), checksums, check)
+        })
+    }
+
     pub(super) fn of_parts(store: Arc<dyn ObjectStore>, parts: Arc<dyn MultipartStore>, check: UploadCheck) -> Self {
-        let is_verified = AtomicBool::new(check != UploadCheck::ReadBack);
-        Self { store, parts, check, is_verified, versioning: Some(Once::new()) }
+        Self {
+            store,
+            parts,
+            check,
+            is_verified: AtomicBool::new(check != UploadCheck::ReadBack),
+            is_versioned: Some(false.into()),
+            checksums: None,
+            skips_conditions: false,
+            drops_quotes: false.into(),
+            unfit: Mutex::default(),
+        }
     }
 
     /// Declares that version ids in replies do not indicate versioning.
     pub(super) fn with_generations(self) -> Self {
-        Self { versioning: None, ..self }
+        Self { is_versioned: None, ..self }
+    }
+
+    pub(super) fn observed(&self) -> Observed {
+        Observed {
+            is_versioned: self.is_versioned.as_ref().is_some_and(|it| it.load(Ordering::Relaxed)),
+            skips_conditions: self.skips_conditions,
+            unfit: self.unfit.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        }
+    }
+
+    /// Converts the error of a conditional write, and records whether it shows the store to be unfit.
+    pub(super) fn classify<T>(&self, written: Result<T>) -> Result<T, ObjectError> {
+        let unfit = match &written {
+            Err(error) if is_about_checksum(error) => Some(Unfit::RejectsChecksum(describe(error))),
+            Err(error) if is_not_implemented(error) && !self.skips_conditions => {
+                Some(Unfit::RejectsConditions(describe(error)))
+            }
+            _ => None,
+        };
+        self.unfit.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&unfit);
+        written.map_err(|error| unfit.map_or_else(|| not_written(error), ObjectError::Unfit))
     }
 
     /// Whether every upload so far has been verified.
@@ -86,31 +147,64 @@ impl Bucket {
     }
 
     async fn put_if(&self, path: &Path, tag: Option<Tag>, bytes: Bytes) -> Result<PutResult> {
-        let mode = tag.as_ref().map_or(PutMode::Create, |tag| PutMode::Update(version_of(tag)));
-        let source = match self.store.put_opts(path, bytes.clone().into(), mode.into()).await {
-            Err(error @ Error::NotImplemented { .. }) => error.into(),
-            done => return done,
+        let version = tag.as_ref().map(version_of);
+        let written = match &version {
+            Some(version) => self.update(path, version, bytes.clone()).await,
+            None => self.send(path, bytes.clone(), PutMode::Create).await,
         };
+        let Err(source @ Error::NotImplemented { .. }) = written else { return written };
         // With `conditional_put=disabled`, two concurrent writes may both pass this check.
-        let found = match self.store.head(path).await {
-            Err(Error::NotFound { .. }) => None,
-            found => Some(found?.e_tag),
-        };
-        if found != tag.map(|tag| version_of(&tag).e_tag) {
-            return Err(Error::Precondition { path: path.to_string(), source });
+        if self.e_tag(path).await? != version.map(|version| version.e_tag) {
+            return Err(Error::Precondition { path: path.to_string(), source: source.into() });
         }
-        self.store.put(path, bytes.into()).await
+        self.send(path, bytes, PutMode::Overwrite).await
+    }
+
+    /// Replaces a version, with its ETag in the form that the store accepts.
+    async fn update(&self, path: &Path, version: &UpdateVersion, bytes: Bytes) -> Result<PutResult> {
+        let send = async |drops_quotes: bool| {
+            let e_tag = version.e_tag.as_deref().map(|tag| if drops_quotes { tag.trim_matches('"') } else { tag });
+            let version = UpdateVersion { e_tag: e_tag.map(str::to_owned), version: version.version.clone() };
+            let reply = self.send(path, bytes.clone(), PutMode::Update(version)).await?;
+            self.drops_quotes.get_or_init(|| drops_quotes);
+            Ok(reply)
+        };
+        let known = self.drops_quotes.get().copied();
+        let sent = send(known.unwrap_or(false)).await;
+        // A store might ignore a malformed condition, so the other form is only for one that has refused a right ETag.
+        let is_wrongly_refused = known.is_none()
+            && matches!(sent, Err(Error::Precondition { .. }))
+            && self.e_tag(path).await?.as_ref() == Some(&version.e_tag);
+        if is_wrongly_refused { send(true).await } else { sent }
+    }
+
+    /// Returns an object's ETag, which it may lack, or `None` if there is no such object.
+    async fn e_tag(&self, path: &Path) -> Result<Option<Option<String>>> {
+        match self.store.head(path).await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            found => Ok(Some(found?.e_tag)),
+        }
+    }
+
+    async fn send(&self, path: &Path, bytes: Bytes, mode: PutMode) -> Result<PutResult> {
+        let reply = match &self.checksums {
+            Some(checksums) => checksums.put(path, bytes.into(), mode).await?,
+            None => self.store.put_opts(path, bytes.into(), mode.into()).await?,
+        };
+        // A versioned store with ids of that form also has them in its replies to reads.
+        let is_write_id =
+            |id: &str| WRITE_ID_DIGITS.contains(&id.len()) && id.bytes().all(|it| it.is_ascii_hexdigit());
+        self.note_version(reply.version.as_deref().filter(|id| !is_write_id(id)));
+        Ok(reply)
     }
 
     /// Writes an object in one request.
     pub(super) async fn put(&self, path: &Path, bytes: Bytes, mode: PutMode) -> Result<()> {
         let send = |damaged: Option<PutResult>| {
             let mode = if damaged.is_some() { PutMode::Overwrite } else { mode.clone() };
-            self.store.put_opts(path, bytes.clone().into(), mode.into())
+            self.send(path, bytes.clone(), mode)
         };
-        let reply = self.verified(&bytes, send).await?;
-        self.warn_about_versioning(&reply);
-        Ok(())
+        self.verified(&bytes, send).await.map(drop)
     }
 
     /// Writes one part of a multipart upload.
@@ -143,16 +237,15 @@ impl Bucket {
         Ok(reply)
     }
 
-    fn warn_about_versioning(&self, reply: &PutResult) {
+    /// Records the version id of a reply.
+    pub(super) fn note_version(&self, id: Option<&str>) {
         // While versioning is suspended, S3 gives new objects the version id `null`.
-        if let Some(once) = &self.versioning
-            && reply.version.as_deref().is_some_and(|id| !id.is_empty() && id != "null")
+        if id.is_some_and(|id| !id.is_empty() && id != "null")
+            && self.is_versioned.as_ref().is_some_and(|was| !was.swap(true, Ordering::Relaxed))
         {
-            once.call_once(|| {
-                tracing::warn!(
-                    "the bucket of global storage is versioned: deleted objects use space until a lifecycle rule expires noncurrent versions"
-                );
-            });
+            tracing::warn!(
+                "the bucket of global storage is versioned: deleted objects use space until a lifecycle rule expires noncurrent versions"
+            );
         }
     }
 }

@@ -41,6 +41,19 @@ pub(super) fn is_refusal(error: &object_store::Error) -> bool {
     is_denied(error) || error.to_string().contains(&format!("{REPLY}400"))
 }
 
+/// Whether the store does not know a request or one of its headers. Some stores reply with status 400.
+pub(super) fn is_not_implemented(error: &object_store::Error) -> bool {
+    error.to_string().contains(&format!("{REPLY}501")) || has_code(error, &["NotImplemented"])
+}
+
+/// Whether the store has refused a write because it has no checksum, or one of another algorithm.
+pub(super) fn is_about_checksum(error: &object_store::Error) -> bool {
+    let message = element(&error.to_string(), "Message").unwrap_or_default().to_lowercase();
+    has_code(error, &["MissingContentMD5"])
+        || has_code(error, &["InvalidRequest"])
+            && ["checksum", "content-md5"].iter().any(|word| message.contains(word))
+}
+
 fn is_denied(error: &object_store::Error) -> bool {
     matches!(error, object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. })
 }

@@ -91,8 +91,16 @@ impl Scene {
         };
         let reports = [1, 2, 3].map(|id| (NodeId(id), Arc::new(report(id)))).into();
         let voters = self.state.members.keys().copied().collect();
-        Judge { state: &self.state, voters, reports: &reports, has_quorum: self.has_quorum, now, wall: WallTime(400) }
-            .assess(before)
+        Judge {
+            state: &self.state,
+            voters,
+            reports: &reports,
+            has_quorum: self.has_quorum,
+            has_unfenced_store: false,
+            now,
+            wall: WallTime(400),
+        }
+        .assess(before)
     }
 
     fn after(&self, seconds: u64) -> Assessment {

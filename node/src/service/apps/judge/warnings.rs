@@ -23,7 +23,7 @@ pub(super) fn of(case: &Case<'_>, app: &App, gaps: Gaps) -> Vec<Warning> {
         surplus_records(case),
         covered_path(case),
         bypass(case, app),
-        unfenced(case, app),
+        unfenced(case, app).or_else(|| unfenced_store(case)),
         not_serving(case, app).or_else(|| cut_off(case, app, gaps)),
         single_copy(case),
         no_version(case, app, gaps),
@@ -193,6 +193,17 @@ fn unfenced(case: &Case<'_>, app: &App) -> Option<Warning> {
         case.judge.state.name_of(agent.node)?
     );
     Some(Warning { kind: WarningKind::Unfenced, message, fails_health: case.judge.state.level > Level::THIRD })
+}
+
+fn unfenced_store(case: &Case<'_>) -> Option<Warning> {
+    (case.judge.has_unfenced_store && !case.agents.is_empty()).then(|| Warning {
+        kind: WarningKind::Unfenced,
+        message: format!(
+            "{} could run twice, because its bucket has conditional_put=disabled; use a store with conditional writes",
+            case.name
+        ),
+        fails_health: true,
+    })
 }
 
 fn unsaved_volume(case: &Case<'_>) -> Option<Warning> {
