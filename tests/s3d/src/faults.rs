@@ -5,7 +5,8 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use hyper::{Method, Uri};
+use hyper::header::{IF_MATCH, IF_NONE_MATCH};
+use hyper::{HeaderMap, Method, Uri};
 use serde::Deserialize;
 
 /// The fault file and its request counter.
@@ -47,6 +48,12 @@ pub(crate) struct Fault {
     pub(crate) versioned: bool,
     /// Ignore the `If-Match` of an upload.
     pub(crate) unconditional: bool,
+    /// HTTP status to reply with to an upload that has a condition.
+    condition_status: Option<u16>,
+    /// Refuse an `If-Match` whose ETag is in quotes, like Ceph.
+    bare_etags: bool,
+    /// Refuse an upload without a checksum, like Amazon under Object Lock.
+    needs_checksum: bool,
     /// Inject faults only into this number of matching requests.
     first: Option<u64>,
     /// Apply `status`, `cut` and `lost` only to every nth matching request: 3 means the third, the sixth, and so on.
@@ -97,6 +104,21 @@ impl Faults {
 }
 
 impl Fault {
+    /// Returns the status with which the headers of an upload are refused, and a code and a message other than the usual.
+    pub(crate) fn refusal_of(&self, headers: &HeaderMap) -> Option<(u16, Option<(String, String)>)> {
+        let e_tag = headers.get(IF_MATCH);
+        if self.needs_checksum && !headers.keys().any(|name| name.as_str().starts_with("x-amz-checksum-")) {
+            let message =
+                "Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters";
+            Some((400, Some(("InvalidRequest".into(), message.into()))))
+        } else if self.bare_etags && e_tag.is_some_and(|tag| tag.as_bytes().starts_with(b"\"")) {
+            Some((412, None))
+        } else {
+            let has_condition = e_tag.is_some() || headers.contains_key(IF_NONE_MATCH);
+            self.condition_status.filter(|_| has_condition).map(|status| (status, None))
+        }
+    }
+
     fn matches(&self, method: &Method, uri: &Uri) -> bool {
         let sent = uri.path_and_query().map_or(uri.path(), |both| both.as_str());
         self.only.as_ref().is_none_or(|only| only == method.as_str())

@@ -130,6 +130,11 @@ async fn handle(
         drain(request.into_body()).await?;
         return refusal(StatusCode::from_u16(status)?, fault.code, None);
     }
+    if let Some((status, reason)) = fault.refusal_of(request.headers()).filter(|_| request.method() == Method::PUT) {
+        drain(request.into_body()).await?;
+        let (code, why) = reason.unzip();
+        return refusal(StatusCode::from_u16(status)?, code, why);
+    }
     let mut response = store.call(request.map(Body::http_body_unsync)).await.map_err(StdError::from)?;
     if cut.happened() || fault.lost {
         return Err("connection dropped by an injected fault".into());

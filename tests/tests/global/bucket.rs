@@ -3,6 +3,7 @@
 mod annex;
 mod clusters;
 mod commands;
+mod fitness;
 mod guest;
 mod input;
 mod interrupted;

@@ -102,6 +102,14 @@ fn versioned_bucket_is_logged_once_by_each_node_that_writes() {
 }
 
 #[test]
+fn upload_in_parts_starts_again_with_the_checksums_that_the_store_demands() {
+    let (s3, cluster) = start(&[]);
+    s3.faults(json!({ "needs_checksum": true }));
+    assert_acknowledged(&cluster, &s3, "app/state", LARGE);
+    assert_eq!(s3.parts(), 0);
+}
+
+#[test]
 fn status_names_the_reason_of_each_failure() {
     let mut s3 = S3::start();
     s3.kill();
