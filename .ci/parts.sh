@@ -133,8 +133,8 @@ part s3 'global storage on two S3 servers' \
     'node/history node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
     'global::s3 global::seaweed:: global::bucket::server::'
 
-part bucket 'real programs continue from SeaweedFS, Azurite and a directory' \
-    "node/history node/src/history node/src/service/history node/src/env client/host $external/programs" \
+part bucket 'real programs continue from Ceph, MinIO, Garage, SeaweedFS, Azurite and a directory' \
+    "node/history node/src/history node/src/service/history node/src/env client/host tests/src/store $external/programs" \
     'programs::bucket:: programs::gitea::'
 
 part http 'the status page in a browser, Prometheus, and a load balancer' \

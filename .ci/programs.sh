@@ -28,6 +28,16 @@ want_azurite() {
     export PATH=$PATH:$prefix/node_modules/.bin
 }
 
+# Three S3 servers that providers run.
+need_providers() {
+    need curl curl
+    need /usr/bin/python3 python3
+    want minio minio-server
+    want garage garage
+    CAIRN_TEST_CEPH=$(unpack ceph ceph-base ceph-common ceph-mon ceph-osd radosgw)
+    export CAIRN_TEST_CEPH
+}
+
 need_all_programs() {
     need_test_programs
     need systemd-analyze systemd
@@ -45,6 +55,7 @@ need_all_programs() {
     # A second S3 server.
     want weed seaweedfs
     want_azurite
+    need_providers
     # A load balancer, a browser for the status page, and the alert rules.
     need haproxy haproxy
     need chromium chromium

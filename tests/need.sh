@@ -26,3 +26,20 @@ want() {
     fi
     if [ -x "$prefix/bin/$1" ]; then export PATH=$PATH:$prefix/bin; else printf '%s is missing\n' "$1" >&2; fi
 }
+
+# `unpack NAME PACKAGE…` extracts Debian packages, and the packages that they need and the machine lacks, into a cache.
+# It prints that directory. Unlike an installation, this adds no service, user or rule to the machine.
+unpack() {
+    local root=${XDG_CACHE_HOME:-$HOME/.cache}/cairn/$1
+    [ -d "$root" ] || (
+        printf 'unpacking %s\n' "${*:2}"
+        flock --wait 900 9 || { echo "another check has been installing packages for 15 minutes"; exit 1; }
+        [ ! -d "$root" ] || exit 0
+        rm -rf "$root.new" && mkdir -p "$root.new/archives/partial" && apt-get update -qq &&
+            apt-get install -y -qq --download-only --reinstall --no-install-recommends \
+                -o APT::Sandbox::User=root -o Dir::Cache::Archives="$root.new/archives" "${@:2}" > /dev/null || exit
+        for archive in "$root.new"/archives/*.deb; do dpkg-deb --extract "$archive" "$root.new" || exit; done
+        rm -r "$root.new/archives" && mv "$root.new" "$root"
+    ) 9< /etc/apt >&2 || return
+    echo "$root"
+}

@@ -72,7 +72,8 @@ impl Bucket {
         command
     }
 
-    fn command_by(&self, program: &Path, line: &str) -> Command {
+    /// Works like [`Bucket::command`] with another `cairn`.
+    pub fn command_by(&self, program: &Path, line: &str) -> Command {
         let mut command = Command::new(program);
         command.args(["-o", "json"]).args(line.split_whitespace().map(|word| word.replace("URL", &self.url)));
         command.current_dir(self.dir()).envs(self.env.clone()).env(GLOBAL_KEY_VARIABLE, self.key_file());

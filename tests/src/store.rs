@@ -3,9 +3,11 @@
 //! - [`Tiered`]: starts a cluster with global storage;
 //! - [`S3`]: the `s3d` server, in a temporary directory;
 //! - [`Seaweed`]: a SeaweedFS server, if it is installed; [`Azurite`]: likewise, an emulator of Azure;
+//! - [`Provider`]: likewise, Ceph, MinIO or Garage;
 //! - this module: helpers that query global storage through `show`, `global status` and `/metrics`.
 
 mod azurite;
+mod provider;
 mod s3;
 mod seaweed;
 
@@ -21,6 +23,7 @@ use crate::wait::{WAIT_TIMEOUT, until};
 use crate::{prepared, site};
 
 pub use azurite::Azurite;
+pub use provider::Provider;
 pub use s3::{BUCKET, S3};
 pub use seaweed::Seaweed;
 

@@ -14,7 +14,7 @@ use crate::bins;
 /// Name of the bucket.
 pub const BUCKET: &str = "cairn";
 /// Key prefix of the global storage in the bucket.
-const PREFIX: &str = "tier";
+pub(super) const PREFIX: &str = "tier";
 /// Credentials that the server accepts.
 pub(super) const KEY: &str = "AKIDFORTESTS";
 pub(super) const SECRET: &str = "known-to-tests-alone";

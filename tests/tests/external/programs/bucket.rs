@@ -1,5 +1,7 @@
 //! Each program loses its only machine, and continues on an empty one from a bucket.
 
+mod providers;
+
 use cairn_tests::account::Account;
 use cairn_tests::agent::Agent;
 use cairn_tests::bucket::Bucket;
