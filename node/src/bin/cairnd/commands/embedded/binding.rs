@@ -89,7 +89,8 @@ impl<'a> Binding<'a> {
         }
         // Without an identity, an earlier start or reset was interrupted.
         let stopped = identity(dir)?.map(|_| Folder::stopped(dir)).transpose()?;
-        if stopped.is_some() && self.known.as_deref() != Some("") && self.is_used(ignores_takes) {
+        let is_resumed = self.known.as_deref() == Some("");
+        if stopped.is_some() && !is_resumed && self.is_used(ignores_takes) {
             return Ok(false);
         }
         durable::write(&dir.join(URL_FILE), "")?;
@@ -100,7 +101,7 @@ impl<'a> Binding<'a> {
             remove_folder(&dir.join(folder)).map_err(Failure::io(format!("cannot reset {}", dir.display())))?;
         }
         // With other options, the same store may still be recovering from the outage.
-        if !self.is_same() {
+        if !self.is_same() && !is_resumed {
             Disk::unchecked(dir).remove_outage_mark()?;
         }
         Ok(true)
