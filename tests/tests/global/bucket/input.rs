@@ -31,7 +31,15 @@ fn own_credentials_reach_the_bucket_but_neither_program_nor_hook() {
     let own = server.env().into_iter().map(|(name, value)| (format!("CAIRN_{name}"), value));
     let bucket = Bucket::at(server.url(), own.chain(server.wrong_env()).collect());
     let mut run = bucket.command("run app --state state --to URL");
-    run.args(["--on-claim", "env > hook", "--", "sh", "-c", "env > state"]).env("AWS_SESSION_TOKEN", "program");
+    run.args([
+        "--on-claim",
+        "env | grep -e CAIRN_AWS -e AWS_SESSION > hook",
+        "--",
+        "sh",
+        "-c",
+        "env | grep -e CAIRN_AWS -e AWS_SESSION > state",
+    ])
+    .env("AWS_SESSION_TOKEN", "program");
     printed(&mut run, 0);
     for seen in [load(&bucket, ""), fs::read_to_string(bucket.dir().join("hook")).unwrap()] {
         assert!(seen.contains("AWS_SESSION_TOKEN=program") && !seen.contains("CAIRN_AWS_"), "{seen}");
