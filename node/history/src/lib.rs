@@ -25,10 +25,11 @@
 //! - `history`: one name's head and listing; `upload`, `download`: one object; `drafts`: unfinished uploads;
 //! - `probe`: the check of the store;
 //! - `succession`: which cluster may continue a history; `restart`: the evidence of a single machine;
-//! - `safety`: the pins that expire; `alias`: a second name;
-//! - `writer`, `restore`, `verify`, `repair`: the operations.
+//! - `pins`: a user's pins; `safety`: the pins that expire; `rules`: their copy for a repair; `alias`: a second name;
+//! - `writer`, `catalog`, `restore`, `verify`, `repair`: the operations.
 
 mod alias;
+mod catalog;
 mod changes;
 mod download;
 mod drafts;
@@ -36,11 +37,13 @@ mod error;
 pub mod format;
 mod history;
 pub mod host;
+mod pins;
 mod plan;
 mod probe;
 mod repair;
 mod restart;
 mod restore;
+mod rules;
 mod safety;
 mod succession;
 #[cfg(test)]
@@ -50,11 +53,13 @@ mod verify;
 mod writer;
 
 pub use alias::{ALIAS_FOLDER, AliasChange};
+pub use catalog::Entry;
 pub use changes::{Parent, Snapshot};
 pub use drafts::{DraftRecord, Drafts, Lane, Sending};
 pub use error::Error;
 pub use format::note::SafetyNote;
 pub use history::{FOLDER, Found, History};
+pub use pins::{PinChange, PinRefusal};
 pub use plan::Choice;
 pub use probe::Unfit;
 pub use repair::{Repaired, repair_head};

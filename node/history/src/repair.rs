@@ -1,4 +1,4 @@
-//! Rebuilds a lost or stale head from the names of the objects.
+//! Rebuilds a lost or stale head from the names of the objects, and from the copy of its pins and retention.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::plan::{Listing, Routes};
 
 /// Number of writers that the new head skips. A stalled writer may have a number that no object shows.
 const WRITERS_SKIPPED: u32 = 1 << 20;
-/// The former rules are lost, so nothing expires for ten years, unless a writer sets new ones.
+/// Without the former rules, nothing expires for ten years, unless a writer sets new ones.
 const RETENTION: Retention =
     Retention { within: Some(Duration::from_hours(10 * 365 * 24)), hourly: 0, daily: 0, every: 0 };
 /// Maximum number of damaged objects that are skipped at the end of the history.
@@ -30,35 +30,53 @@ pub struct Repaired {
     pub version: Version,
     /// The newest version that has an object. It is a later one if further objects are lost.
     pub newest: Version,
+    /// Whether the head has all its former pins. Otherwise it has only the safety pins.
+    pub has_pins: bool,
+    /// Whether it has its former retention. Otherwise it keeps every version.
+    pub has_retention: bool,
 }
 
-/// Replaces a missing, damaged or stale head. Returns `None` if the head needs no repair.
+/// Replaces a missing, damaged or stale head, and an unreadable copy of its rules. Returns `None` if the head needs no
+/// repair.
 pub async fn repair_head(history: &History) -> Result<Option<Repaired>, Error> {
     // Reading the tag first protects a head that comes back meanwhile.
     let tag = history.read_sealed_head().await?.map(|(_, tag)| tag);
     match history.survey().await {
         Err(Error::Unreadable { flaw: Flaw::Missing | Flaw::Damaged(_) | Flaw::Stale { .. }, .. }) => {}
+        Ok(Some(_)) if history.read_rules().await?.is_some_and(|stored| stored.content.is_err()) => {
+            return history.save_rules(None).await.map(|_| None);
+        }
         read => return read.map(|_| None),
     }
     let (listing, mut pins) = history.list_with_notes("").await?;
     let mut ends = ends_of(&listing);
     let (&last_writer, &newest) = ends.last_key_value().ok_or_else(|| history.lost_head())?;
     let live: Vec<Step> = listing.keys().filter(|step| Some(&step.to) <= ends.get(&step.writer)).copied().collect();
+    // A later writer may have added pins, or may have extended the retention.
+    let rules = history.usable_rules().await?.filter(|rules| rules.writer >= last_writer);
+    pins.extend(rules.iter().flat_map(|rules| &rules.pins));
     pins.retain(|version| live.iter().any(|step| step.to == *version));
     let (path, Manifest { cluster, segment, segment_epoch: epoch, version, .. }) = newest_path(history, live).await?;
     ends.values_mut().for_each(|end| *end = version.min(*end));
     pins.retain(|pinned| *pinned <= version);
+    let kept = rules.as_ref().map(|rules| &rules.user_pins & &pins).unwrap_or_default();
+    let saved = rules.as_ref().and_then(|rules| rules.retention);
+    let retention = saved.unwrap_or(RETENTION);
     let head = Head {
         writer: last_writer.saturating_add(WRITERS_SKIPPED),
         token: String::new(),
         ends,
         path,
         pins,
-        kept: [].into(),
-        terms: Terms { cluster, segment, epoch, retention: RETENTION, hold: Hold::Released, boot: None },
+        kept,
+        terms: Terms { cluster, segment, epoch, retention, hold: Hold::Released, boot: None },
     };
     history.replace_head(&head, tag.as_ref()).await?.ok_or(Error::Taken)?;
-    Ok(Some(Repaired { version, newest }))
+    if rules.is_none() {
+        // The segment that has delivered pins then delivers them again.
+        history.delete_rules().await?;
+    }
+    Ok(Some(Repaired { version, newest, has_pins: rules.is_some(), has_retention: saved.is_some() }))
 }
 
 /// Returns the newest path whose last object opens. That also proves that the caller has the history's key.

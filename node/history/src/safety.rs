@@ -2,7 +2,7 @@
 //!
 //! The head's `pins` keeps the version, under any release. The head can take no further key, so each safety pin also has an
 //! empty object whose name describes it. A note is written before its pin and deleted after it, and a pin without a note
-//! never expires. The notes also restore the pins that a head has lost, because it was put back or rebuilt.
+//! never expires. Neither does a user's pin. The notes also restore the pins that a head has lost, because it was put back or rebuilt.
 
 use futures::{StreamExt, TryStreamExt, stream};
 

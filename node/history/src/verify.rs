@@ -13,6 +13,7 @@ use crate::format::step::Step;
 use crate::history::History;
 use crate::plan::{self, Choice, Routes};
 use crate::restore::Restore;
+use crate::rules::{RULES, StoredRules};
 
 /// The result of [`verify`].
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -35,6 +36,10 @@ pub async fn verify(history: &History) -> Result<Verified, Error> {
     let mut verified = Verified::default();
     verified.read_objects(history, plan::live(&found.head, &listing)).await?;
     verified.check_paths(history).await?;
+    match history.read_rules().await? {
+        Some(StoredRules { content: Err(flaw), .. }) => verified.flaws.extend([(history.key(RULES), flaw)]),
+        stored => verified.secrets.extend(stored.and_then(|stored| stored.secret)),
+    }
     match history.alias_secrets().await {
         Err(Error::Unreadable { key, flaw }) => verified.flaws.extend([(key, flaw)]),
         // Credentials may be limited to one history, and only Kubernetes volumes have aliases.

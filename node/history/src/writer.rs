@@ -3,12 +3,14 @@
 //! Appends, confirmations and upkeep run concurrently, so a long upload delays neither of the others. Each operation may be
 //! cancelled, or repeated after an error.
 //!
-//! - `tenure`: replaces the head; `chain`: the newest path, in memory; `safety`: changes the safety pins;
-//! - `objects`: uploads one base or patch; `compaction`: shortens the path.
+//! - `tenure`: replaces the head; `chain`: the newest path, in memory;
+//! - `objects`: uploads one base or patch; `compaction`: shortens the path;
+//! - `pins`: changes the users' pins; `safety`: changes the safety pins.
 
 mod chain;
 mod compaction;
 mod objects;
+mod pins;
 mod safety;
 mod tenure;
 
@@ -32,6 +34,7 @@ use crate::format::step::Step;
 use crate::history::{Found, History};
 use crate::plan;
 use chain::Chain;
+use pins::KnownRules;
 use tenure::Tenure;
 
 /// The writer of a history, until another one takes the head.
@@ -49,6 +52,8 @@ pub struct Writer {
     drafts: Arc<Drafts>,
     /// The notes in the store, once they are known.
     safety_notes: AsyncMutex<Option<Vec<SafetyNote>>>,
+    /// The object `rules`, once it is known.
+    rules: AsyncMutex<Option<KnownRules>>,
 }
 
 impl Writer {
@@ -64,7 +69,7 @@ impl Writer {
         terms: Terms,
         drafts: Arc<Drafts>,
     ) -> Result<Self, Error> {
-        let former = found.as_ref().map(|found| found.head.token.clone());
+        let former = found.as_ref().map(|found| found.head.writer_token().to_owned());
         if let Some(Found { head, .. }) = &mut found {
             *head = history.catch_up(head.clone()).await?;
             if head.terms.hold == Hold::Removed {
@@ -85,6 +90,7 @@ impl Writer {
             shortening: AsyncMutex::default(),
             drafts,
             safety_notes: AsyncMutex::default(),
+            rules: AsyncMutex::default(),
         };
         for draft in ended {
             writer.delete_parts(draft).await;
@@ -202,6 +208,7 @@ impl Writer {
         *self.chain() = Chain::new(Vec::new());
         self.write_head(|head| (head.ends, head.pins, head.kept) = Default::default()).await?;
         self.history.delete_safety_notes().await?;
+        self.history.delete_rules().await?;
         self.sweep().await.map(drop)
     }
 

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::flaw::Flaw;
 use super::step::{Step, end_of};
 
+/// The end of the token in a head whose pins another machine has [edited](crate::History::change_pins).
+const EDITED: char = '+';
+
 /// The writer of a history, and the newest version that it has confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -22,9 +25,9 @@ pub struct Head {
     pub ends: BTreeMap<u32, Version>,
     /// The path to the confirmed version. Empty before the first.
     pub path: Vec<Step>,
-    /// The versions that a mirrored node has pinned. They never expire.
+    /// The pinned versions, which retention does not delete.
     pub pins: BTreeSet<Version>,
-    /// The other versions that such a node keeps. They do not expire either.
+    /// The other versions that a mirrored node keeps. A version in both sets has a user's pin, which never expires.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept: BTreeSet<Version>,
     /// The part that the writer's caller chooses.
@@ -73,6 +76,44 @@ impl Head {
         let follow = |at, step: &Step| (step.from == at && head.is_live(step)).then_some(step.to);
         head.path.iter().try_fold(Version::NONE, follow).ok_or(Flaw::Damaged("its path has a gap"))?;
         Ok(head)
+    }
+
+    /// Returns whether the head lists the versions of a mirrored node, unless that node has pinned them all.
+    pub fn is_mirrored(&self) -> bool {
+        !self.kept.is_subset(&self.pins)
+    }
+
+    /// Returns the versions that a user has pinned.
+    pub fn user_pins(&self) -> BTreeSet<Version> {
+        &self.pins & &self.kept
+    }
+
+    /// Gives a version a user's pin, which outlasts its safety pin.
+    pub(crate) fn pin(&mut self, version: Version) {
+        self.pins.insert(version);
+        self.kept.insert(version);
+    }
+
+    /// Ends the pin of a version, whatever its kind.
+    pub(crate) fn unpin(&mut self, version: Version) {
+        self.pins.remove(&version);
+        self.kept.remove(&version);
+    }
+
+    pub(crate) fn mark_edited(&mut self) {
+        if !self.token.ends_with(EDITED) {
+            self.token.push(EDITED);
+        }
+    }
+
+    /// Returns the token as its writer has chosen it.
+    pub(crate) fn writer_token(&self) -> &str {
+        self.token.trim_end_matches(EDITED)
+    }
+
+    /// Returns whether this is a head of the writer of `own`, with edited pins.
+    pub(crate) fn is_edit_of(&self, own: &Self) -> bool {
+        self.token.strip_suffix(EDITED) == Some(&own.token)
     }
 
     /// Returns the confirmed version, or [`Version::NONE`].

@@ -151,7 +151,7 @@ fn rebuilt_head_has_every_version_and_no_late_upload_of_a_former_writer() {
         machine.assert_restorable();
     }
     machine.store.shelf().objects.retain(|name, _| *name != key && !name.contains(&Step::prefix(3, Version(40))));
-    assert_eq!(repair(1).unwrap(), Some(crate::Repaired { version: Version(39), newest: Version(41) }));
+    assert_matches!(repair(1), Ok(Some(crate::Repaired { version: Version(39), newest: Version(41), .. })));
 }
 
 #[test]

@@ -2,6 +2,9 @@
 //!
 //! Each state lists the ids of all its versions, so it shows its whole ancestry. A checker copies the store at random
 //! moments. All versions in the copy must have one ancestry, which includes every confirmed version.
+//!
+//! Meanwhile, a third machine pins and unpins versions, and the writers deliver pins of their own. Every acknowledged pin
+//! must stay in the head and in its copy, and its version must stay restorable.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,15 +15,18 @@ use cairn_store::segment::Version;
 use cairn_store::steering::Retention;
 use futures::executor::block_on;
 use futures::future::{FutureExt, join, select, select_all};
+use uuid::Uuid;
 
 use super::machine::{history, load, snapshot, terms};
 use super::memory::Memory;
 use crate::host::Host;
-use crate::{Choice, Drafts, Error, Lane, Parent, Snapshot, Writer};
+use crate::{Choice, Drafts, Error, Lane, Parent, PinChange, Snapshot, Writer};
 
 const ID_BYTES: usize = 8;
 const KEEP_EVERY: u64 = 10;
 const LIVES: usize = 8;
+/// The third machine pins only even versions, and the writers only odd ones.
+const EDITED_EVERY: u64 = 2;
 
 #[derive(Default)]
 struct World {
@@ -31,6 +37,10 @@ struct World {
     kept: RefCell<BTreeSet<Version>>,
     /// Number of lives that have begun with an unfinished upload.
     resumed: Cell<usize>,
+    /// The acknowledged pins whose end was never requested.
+    pinned: RefCell<BTreeSet<Version>>,
+    /// The versions whose unpinning was acknowledged.
+    unpinned: RefCell<BTreeSet<Version>>,
 }
 
 /// The part of a machine that survives its lives.
@@ -69,7 +79,8 @@ impl World {
 
     async fn live(&self, disk: &Disk) -> Result<(), Error> {
         let history = history(&self.store, &[1]);
-        let terms = terms(Retention { every: KEEP_EVERY, ..Retention::default() });
+        let mut terms = terms(Retention { every: KEEP_EVERY, ..Retention::default() });
+        terms.segment.0 = Uuid::from_u128(self.store.below(usize::MAX) as u128);
         let writer = Writer::take_with(&history, history.head().await?, terms, disk.drafts.clone()).await?;
         let state = match writer.newest() {
             Version::NONE => Vec::new(),
@@ -86,6 +97,7 @@ impl World {
             self.confirm(&writer, &uploaded).boxed_local(),
             self.compact(&writer, &uploaded).boxed_local(),
             self.sweep(&writer).boxed_local(),
+            self.deliver(&writer, &uploaded).boxed_local(),
         ];
         select_all(tasks).await.0
     }
@@ -139,10 +151,55 @@ impl World {
         }
     }
 
+    /// Pins some of the writer's versions, including those that it has skipped or deleted.
+    async fn deliver(&self, writer: &Writer, uploaded: &Uploaded) -> Result<(), Error> {
+        let mut own = BTreeSet::new();
+        loop {
+            self.store.pause(150).await;
+            let newest = writer.newest();
+            let state = uploaded.borrow()[&newest].clone();
+            let version = Version(newest.0.saturating_sub(self.store.below(15) as u64));
+            own.extend((!version.0.is_multiple_of(EDITED_EVERY)).then_some(version));
+            let Some(missing) = tolerate(writer.deliver_pins(|| Some(own.clone())).await)? else { continue };
+            self.pinned.borrow_mut().extend(own.iter().filter(|it| **it < newest && !missing.contains(it)));
+            for version in missing {
+                let snapshot = snapshot_of(&state[..version.0 as usize * ID_BYTES]);
+                tolerate(writer.pin_earlier(version, Some(&snapshot)).await)?;
+            }
+        }
+    }
+
+    /// Tries to pin recent versions, of which many are being deleted, and ends some of these pins.
+    async fn edit(&self) {
+        let history = history(&self.store, &[1]);
+        let mut tried = BTreeSet::new();
+        loop {
+            self.store.pause(100).await;
+            let confirmed = (self.confirmed.borrow().len() / ID_BYTES) as u64;
+            let version = Version((confirmed + 5).saturating_sub(self.store.below(25) as u64));
+            // A failed upload that arrives late may lead from a deleted version, although retention would keep it.
+            let is_late = version.0.is_multiple_of(KEEP_EVERY) && !self.kept.borrow().contains(&version);
+            if is_late || !version.0.is_multiple_of(EDITED_EVERY) || !tried.insert(version) {
+                continue;
+            }
+            match history.change_pins(PinChange::Pin(version)).await {
+                Ok(Ok(())) if self.store.below(3) > 0 => drop(self.pinned.borrow_mut().insert(version)),
+                Ok(Ok(())) => {
+                    let unpinned = history.change_pins(PinChange::Unpin(Some(version))).await;
+                    self.unpinned.borrow_mut().extend(unpinned.is_ok().then_some(version));
+                }
+                Ok(Err(_)) | Err(Error::NoVersion | Error::Store(_)) => {}
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
+
     async fn check(&self) {
         let history = history(&self.store.copy(), &[1]);
         let confirmed = self.confirmed.borrow().clone();
         let kept = self.kept.borrow().clone();
+        let pinned = self.pinned.borrow().clone();
+        let unpinned = self.unpinned.borrow().clone();
         if confirmed.is_empty() {
             return;
         }
@@ -153,13 +210,19 @@ impl World {
         assert!(newest.starts_with(&confirmed), "a confirmed version is lost");
         let versions = Vec::from_iter(history.versions().await.unwrap().into_iter().map(|(version, _)| version));
         assert!(kept.iter().all(|version| versions.contains(version)), "a kept version is lost");
+        let saved = history.usable_rules().await.unwrap().map(|rules| rules.user_pins).unwrap_or_default();
+        for pins in [head.user_pins(), saved] {
+            assert!(pins.is_superset(&pinned), "a pin is lost");
+            assert!(pins.is_disjoint(&unpinned), "a pin is back");
+        }
+        assert!(head.pins.iter().all(|version| versions.contains(version)), "a pinned version is lost");
         let other = load(&history, Choice::Number(versions[self.store.below(versions.len())])).await.unwrap();
         assert!(newest.starts_with(&other) || other.starts_with(&newest), "two ancestries are mixed");
     }
 }
 
-/// Returns the number of confirmed versions, and of resumed uploads.
-fn run(seed: u64) -> (usize, usize) {
+/// Returns the numbers of confirmed versions, of resumed uploads, of pins by the third machine, and of pins by the writers.
+fn run(seed: u64) -> [usize; 4] {
     println!("seed {seed}");
     let world = World::default();
     world.store.shelf().seed = seed << 32;
@@ -171,15 +234,20 @@ fn run(seed: u64) -> (usize, usize) {
             world.check().await;
         }
     };
-    block_on(select(pin!(join(world.machine(), world.machine())), pin!(checks)));
+    block_on(select(pin!(join(world.machine(), world.machine())), pin!(join(checks, world.edit()))));
     block_on(world.check());
-    (world.confirmed.borrow().len() / ID_BYTES, world.resumed.get())
+    let pinned = world.pinned.borrow();
+    let edited = pinned.iter().filter(|version| version.0.is_multiple_of(EDITED_EVERY)).count();
+    [world.confirmed.borrow().len() / ID_BYTES, world.resumed.get(), edited, pinned.len() - edited]
 }
 
 #[test]
 fn two_machines_keep_one_history_and_every_confirmed_version() {
     let count = std::env::var("CAIRN_HISTORY_SEEDS").map_or(10, |count| count.parse().unwrap());
-    let (confirmed, resumed) = (0..count).map(run).fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
+    let runs = Vec::from_iter((0..count).map(run));
+    let [confirmed, resumed, edited, delivered] = [0, 1, 2, 3].map(|nth| runs.iter().map(|run| run[nth]).sum::<usize>());
+    println!("{confirmed} versions, {resumed} resumed uploads, {edited} edited pins, {delivered} delivered pins");
     assert!(resumed > 0);
+    assert!(edited.min(delivered) as u64 > count, "only {edited} and {delivered} pins were acknowledged");
     assert!(confirmed as u64 > 50 * count, "only {confirmed} versions were confirmed");
 }

@@ -81,7 +81,7 @@ impl Writer {
         }
     }
 
-    fn new_step(&self, snapshot: &Snapshot, from: Version, level: u8) -> Step {
+    pub(super) fn new_step(&self, snapshot: &Snapshot, from: Version, level: u8) -> Step {
         Step {
             writer: self.number,
             to: snapshot.manifest.version,

@@ -7,6 +7,7 @@ use cairn_store::segment::Version;
 
 use super::Writer;
 use crate::error::Error;
+use crate::format::head::Head;
 use crate::format::note::SafetyNote;
 
 impl Writer {
@@ -56,10 +57,16 @@ impl Writer {
             self.history.write_safety_note(*note).await?;
         }
         let versions = |notes: &[SafetyNote]| notes.iter().map(|note| note.version).collect::<BTreeSet<_>>();
-        let next = &(&pins - &versions(&stored)) | &versions(&wanted);
+        let ended = &versions(&stored) - &versions(&wanted);
+        let added = &versions(&wanted) - &pins;
+        // The head may get a user's pin at any time, so the change is relative.
+        let change = |head: &mut Head| {
+            head.pins.retain(|version| !ended.contains(version) || head.kept.contains(version));
+            head.pins.extend(&added);
+        };
         // A successor may continue from an upload that was never confirmed, so the pin must be stored before that upload.
-        if next != pins || !is_sure && !stored.is_empty() {
-            self.write_head(|head| head.pins = next).await?;
+        if !added.is_empty() || !ended.is_disjoint(&pins) || !is_sure && !stored.is_empty() {
+            self.write_pins(change).await?;
         }
         for note in stored.iter().filter(|note| !wanted.contains(note)) {
             self.history.host.delete(&self.history.key(note)).await?;

@@ -54,7 +54,7 @@ impl Tenure {
         }
     }
 
-    /// Stores the head, unless another writer has replaced it.
+    /// Stores the head, unless another writer has replaced it. The pins of an [edit](crate::pins) replace its own.
     ///
     /// A failed condition does not prove that: the request may have collided with its own retry, or with an earlier request
     /// whose reply was lost. Only the stored head shows whose it is.
@@ -74,6 +74,11 @@ impl Tenure {
                 // A machine that was resumed from a snapshot of its memory has the token of its original.
                 Some(found) if found.head.confirmed() > self.head.confirmed() => return Err(Error::Taken),
                 Some(found) if found.head.token == self.head.token => self.tag = Some(found.tag),
+                Some(Found { head, tag }) if head.is_edit_of(&self.head) => {
+                    self.head.pins = head.pins;
+                    self.head.kept = head.kept;
+                    self.tag = Some(tag);
+                }
                 Some(_) => return Err(Error::Taken),
                 None => return Err(history.lost_head()),
             }
