@@ -8,7 +8,7 @@
 //! - `setup`: the store, the keys and the node's role; `fitness`: the check of the store; `errors`: the messages for users;
 //! - `uploader`: one segment's writer; `source`: the local copy that it reads; `tasks`: its periodic work;
 //! - `restarts`, `outage`, `untaken`: the facts about its earlier runs and attempts that a node needs for a take;
-//! - `drafts`: the record of its unfinished uploads;
+//! - `drafts`: the record of its unfinished uploads; `pins`: follows the pins of users;
 //! - `download`: turns a version of a history into a local copy; `aliases`: the second names of histories;
 //! - `recall`: reads a version for a segment that exists; `salvage`: reads what a former cluster has written.
 
@@ -18,6 +18,7 @@ mod drafts;
 mod errors;
 mod fitness;
 mod outage;
+mod pins;
 mod recall;
 mod restarts;
 pub(crate) mod salvage;

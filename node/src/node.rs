@@ -200,6 +200,9 @@ impl Node {
         }
         core.env.spawn(watch_raft(core.clone(), settings.raft.log_span_bytes));
         background::start(&core);
+        if let Some(histories) = core.histories.clone().filter(|_| core.limits.layout.has_histories()) {
+            core.env.spawn(histories.follow_pins(core.limits.archive));
+        }
         let RaftTimes { heartbeat, election_max, .. } = settings.raft;
         core.env.spawn(background::member::succession::watch_leader(core.clone(), heartbeat, election_max));
         Self { journal: background::local::journal::start(&core).shared(), core }

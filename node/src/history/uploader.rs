@@ -2,6 +2,7 @@
 //!
 //! The uploader takes the head when it first needs it. After any sign of another writer, it reads the tip and decides again.
 
+mod pins;
 mod safety;
 mod unfinished;
 
@@ -68,6 +69,7 @@ enum Duty {
     Rebase,
     Shorten,
     Sweep,
+    Pin,
 }
 
 impl Uploader {
@@ -136,7 +138,8 @@ impl Uploader {
             Err(_) if had_writer && self.status().writer.is_none() => attempt().await,
             confirmed => confirmed,
         };
-        self.report(Duty::Confirm, confirmed.map(|version| self.status().confirmed = version))
+        self.report(Duty::Confirm, confirmed.map(|version| self.status().confirmed = version))?;
+        self.save_mirrored_pins().await
     }
 
     /// Renews the head's lease, even while the history awaits the repair of an object.
@@ -169,6 +172,7 @@ impl Uploader {
         if self.upkeep_failure().is_some() {
             // This writes a base if an object is missing.
             self.flush().await?;
+            self.pin_earlier().await?;
         }
         let _uploading = self.uploading.lock().await;
         let writer = self.writer().await?;
@@ -184,7 +188,7 @@ impl Uploader {
         self.shorten().await;
     }
 
-    /// Continues an unfinished base, or writes one of the last uploaded version if that is due.
+    /// Continues an unfinished base, or writes one of the last uploaded version if that is due. The bases for pins follow.
     pub(super) async fn rebase(&self) {
         let state = self.node.cluster.now().state;
         let (Some(writer), Ok(segment)) = (self.current_writer(), self.segment_in(&state)) else { return };
@@ -194,6 +198,7 @@ impl Uploader {
         let bytes = if writer.needs_base(&snapshot) { source.manifest.size } else { 0 };
         let rebased = self.while_kept(Lane::Rebase, &source, bytes, writer.rebase(&snapshot)).await;
         let _ = self.report(Duty::Rebase, self.check(rebased));
+        let _ = self.pin_earlier().await;
     }
 
     pub(super) async fn shorten(&self) {
@@ -258,7 +263,8 @@ impl Uploader {
         }
         self.append_pinned(&writer, &state, segment).await?;
         self.append(&writer, &state, segment, segment.head).await?;
-        self.update_safety_pins(&writer, &state, segment).await
+        self.update_safety_pins(&writer, &state, segment).await?;
+        self.deliver_pins(&writer).await.map(drop)
     }
 
     /// Completes an interrupted upload first. With the newest version instead, a busy program's would never finish.

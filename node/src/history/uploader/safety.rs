@@ -13,6 +13,7 @@ use cairn_store::safety::{Cause, SafetyPin};
 use cairn_store::segment::Segment;
 
 use super::Uploader;
+use crate::history::pins::user_pins;
 
 /// The generation of a pin that only the history has.
 const NO_GENERATION: u64 = u64::MAX;
@@ -24,20 +25,25 @@ impl Uploader {
         let (since, generation) = (self.node.env.clock.wall(), tip.epoch().generation());
         let size = tip.size().unwrap_or(0);
         let note = SafetyNote { version: tip.version, since, generation, size, cause: Cause::RolledBack };
-        self.status().rolled_back = tip.head().filter(|head| head.kept.is_empty()).map(|_| note);
+        self.status().rolled_back = tip.head().filter(|head| !head.is_mirrored()).map(|_| note);
     }
 
-    /// Uploads and pins the versions with a safety pin that the history lacks. The caller holds `uploading`.
+    /// Uploads the versions with a safety pin or a user's pin that the history lacks. The caller holds `uploading`.
     pub(super) async fn append_pinned(&self, writer: &Writer, state: &State, segment: &Segment) -> Result<(), Error> {
         self.update_safety_pins(writer, state, segment).await?;
         let abandoned = self.step_back(state, segment).map(|step| step.from);
-        let pinned = state.safety_pins_of(segment).map(|(version, _)| version);
+        let of_users = user_pins(state, segment).into_iter().filter(|_| !self.node.setup.is_mirrored());
+        let pinned = state.safety_pins_of(segment).map(|(version, _)| version).chain(of_users);
         for version in pinned.chain(abandoned).collect::<BTreeSet<_>>() {
             let copies = segment.versions.get(&version).into_iter().flat_map(|record| record.durable());
             let is_here = copies.map(|copy| copy.node).any(|node| node == self.node.cluster.me());
             if is_here && writer.can_append(version).await {
                 self.append(writer, state, segment, version).await?;
                 self.update_safety_pins(writer, state, segment).await?;
+            }
+            // The end of the upload reports a failure, so that it holds up no newer version.
+            if version == writer.newest() {
+                let _ = self.deliver_pins(writer).await;
             }
         }
         Ok(())

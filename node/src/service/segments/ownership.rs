@@ -212,7 +212,18 @@ impl Service {
     pub(crate) async fn unpin_versions(&self, request: UnpinRequest) -> Result<(), Error> {
         let UnpinRequest { request: id, wait, name, version } = request;
         let what = format!("unpin {version:?}");
-        self.change(&name, id, &what, wait, |request, segment| Command::Unpin { request, segment, version }).await?;
+        let before = self.core.now().state;
+        let unpin = |request, segment| Command::Unpin { request, segment, version };
+        let changed = self.change(&name, id, &what, wait, unpin).await;
+        let was_in_history = match &self.core.histories {
+            Some(histories) if !changed.as_ref().is_err_and(|error| error.code != Code::NotFound) => {
+                Box::pin(histories.unpin_imported(&before, &name, version)).await?
+            }
+            _ => false,
+        };
+        if !was_in_history {
+            changed?;
+        }
         self.mirror(&name, wait).await
     }
 
