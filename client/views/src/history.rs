@@ -1,54 +1,73 @@
 //! The histories in global storage.
 
 use cairn_client_protocol::api::steer::ShownSafetyPin;
+use cairn_store::branch::BRANCH_LABEL;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Version};
+use cairn_store::steering::Labels;
 use cairn_store::time::WallTime;
 use serde::Serialize;
 
 use crate::safety::SafetyPin;
-use crate::text::{View, lines_of, table};
+use crate::text::{View, escaped, lines_of, table};
 use crate::time;
 
 #[derive(Serialize)]
 pub struct StoredHistory<'a> {
-    name: &'a Name,
-    versions: Vec<StoredVersion>,
+    pub name: &'a Name,
+    pub versions: Vec<StoredVersion>,
 }
 
 #[derive(Serialize)]
-struct StoredVersion {
+pub struct StoredVersion {
     version: Version,
     created: Option<String>,
+    /// Whether it has a pin of any kind, as in a cluster.
+    pinned: bool,
+    /// Whether that is only a safety pin.
+    pinned_by_agent: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     safety_pin: Option<SafetyPin>,
+    /// `None` if they were not read.
+    labels: Option<Labels>,
 }
 
-impl<'a> StoredHistory<'a> {
-    pub fn new(name: &'a Name, versions: impl Iterator<Item = (Version, WallTime)>) -> Self {
+impl StoredVersion {
+    pub fn new(
+        version: Version,
+        created: WallTime,
+        has_user_pin: bool,
+        safety_pin: Option<&ShownSafetyPin>,
+        labels: Option<Labels>,
+    ) -> Self {
         Self {
-            name,
-            versions: versions
-                .map(|(version, at)| StoredVersion { version, created: time(at), safety_pin: None })
-                .collect(),
+            version,
+            created: time(created),
+            pinned: has_user_pin || safety_pin.is_some(),
+            pinned_by_agent: !has_user_pin && safety_pin.is_some(),
+            safety_pin: safety_pin.map(SafetyPin::new),
+            labels,
         }
     }
 
-    /// Adds the safety pin of a version.
-    pub fn pin(&mut self, version: Version, pin: &ShownSafetyPin) {
-        if let Some(stored) = self.versions.iter_mut().find(|stored| stored.version == version) {
-            stored.safety_pin = Some(SafetyPin::new(pin));
-        }
+    fn row(&self) -> [String; 2] {
+        let pin = (self.pinned && !self.pinned_by_agent).then(|| "pinned".to_owned());
+        let labels = self.labels.as_ref().map_or_else(|| Some("?".into()), labels_text);
+        let words = [self.created.clone(), pin, self.safety_pin.as_ref().map(SafetyPin::text), labels];
+        [self.version.to_string(), Vec::from_iter(words.into_iter().flatten()).join("  ")]
     }
+}
+
+/// Returns `None` if there is no label but the one that only agents read.
+fn labels_text(labels: &Labels) -> Option<String> {
+    let shown = labels.iter().filter(|(key, _)| *key != BRANCH_LABEL);
+    let shown = Vec::from_iter(shown.map(|(key, value)| escaped(&format!("{key}={value}"))));
+    (!shown.is_empty()).then(|| format!("labels {}", shown.join(", ")))
 }
 
 impl View for StoredHistory<'_> {
     fn table(&self) -> String {
-        let row = |it: &StoredVersion| {
-            let pin = it.safety_pin.as_ref().map(|pin| format!("  {}", pin.text())).unwrap_or_default();
-            [it.version.to_string(), it.created.clone().unwrap_or_default() + &pin]
-        };
-        table(["VERSION", "CREATED"], self.versions.iter().map(row))
+        table(["VERSION", "CREATED"], self.versions.iter().map(StoredVersion::row))
     }
 
     fn lines(&self) -> serde_json::Result<Vec<String>> {

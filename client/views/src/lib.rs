@@ -39,7 +39,7 @@ pub use access::{Access, Invitation, Keys, NewKey, RemovedKey};
 pub use apps::Apps;
 pub use cluster::{Health, Nodes, OneNode, Peers, Repairs, Status};
 pub use global::GlobalStatus;
-pub use history::{Adopted, StoredHistory, VerifiedHistories, VerifiedHistory};
+pub use history::{Adopted, StoredHistory, StoredVersion, VerifiedHistories, VerifiedHistory};
 pub use listing::{Listing, Order};
 pub use member::{Check, Drain, ONE_VOTER, Removal, left_on};
 pub use printable::{Printable, printable};

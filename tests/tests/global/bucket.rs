@@ -8,6 +8,7 @@ mod guest;
 mod input;
 mod interrupted;
 mod machines;
+mod pins;
 mod recovery;
 mod releases;
 mod safety_pins;

@@ -81,10 +81,13 @@ pub(crate) enum Command {
     /// leaves all remaining versions on one node. With JSON output, only the confirmation prompt has these warnings.
     Rm(RmArgs),
     /// Protect a version from retention.
+    ///
+    /// The name's history in a bucket gets the pin too. With --to, only the history gets it, and an agent can keep
+    /// running.
     Pin(PinArgs),
     /// Unpin versions of a segment. Versions that were kept only by their pin are removed.
     ///
-    /// Without --version, --label or --at, all versions are unpinned.
+    /// Without --version, --label or --at, all versions are unpinned. A pin that was set with --to ends with --to.
     Unpin(UnpinArgs),
     /// Keep older versions by age, hour, day or number, beside the newest ones.
     ///

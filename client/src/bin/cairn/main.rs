@@ -35,7 +35,7 @@ use crate::commands::recovery::args::{MetaCommand, RecoveryArgs};
 use crate::commands::recovery::{meta, recover};
 use crate::commands::save::node::NodeCache;
 use crate::commands::save::spool;
-use crate::commands::segments::{follow, load, ls, pin, rm, show, watch};
+use crate::commands::segments::{follow, in_bucket, load, ls, pin, rm, show, watch};
 use crate::commands::{
     access, apps, bucket, cluster, completions, embed, global, man, nodes, orders, recovery, save,
 };
@@ -202,9 +202,18 @@ async fn run_command(
             Some(store) => bucket::history(&globals, &store, &args).await,
             None => show::history(&client, args, output).await,
         },
-        Command::Rm(args) => rm::run(&client, args, output).await,
-        Command::Pin(args) => pin::pin(&client, args, output).await,
-        Command::Unpin(args) => pin::unpin(&client, args, output).await,
+        Command::Rm(args) => match args.bucket.store() {
+            Some(store) => Box::pin(in_bucket::rm(&store, args, globals.timeout(), output)).await,
+            None => rm::run(&client, args, output).await,
+        },
+        Command::Pin(args) => match args.bucket.store() {
+            Some(store) => Box::pin(in_bucket::pin(&store, args, globals.timeout(), output)).await,
+            None => pin::pin(&client, args, output).await,
+        },
+        Command::Unpin(args) => match args.bucket.store() {
+            Some(store) => Box::pin(in_bucket::unpin(&store, args, globals.timeout(), output)).await,
+            None => pin::unpin(&client, args, output).await,
+        },
         Command::Retain(args) => orders::retain(&client, args, output).await,
         Command::Rollback(args) if args.files.is_some() => {
             Box::pin(orders::files::run(&client, &globals, args, output)).await

@@ -12,7 +12,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
-pub(crate) use self::bucket::{EmbeddedArgs, HistoryCommand, StoreArgs};
+pub(crate) use self::bucket::{EmbeddedArgs, HistoryCommand, RemovalArgs, StoreArgs};
 use crate::config_file;
 use crate::failure::{Failure, USAGE};
 use crate::output::{self, Format};
@@ -101,7 +101,7 @@ pub(crate) enum Command {
     /// Run the node of a `cairn` command with --to or --from.
     #[command(hide = true)]
     Embedded(EmbeddedArgs),
-    /// Execute the commands of `cairn` that read histories without a node.
+    /// Execute the commands of `cairn` that use histories without a node.
     #[command(hide = true)]
     History {
         #[command(subcommand)]

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use cairn_client_protocol::api::history::Which;
 use cairn_store::name::Name;
+use cairn_store::segment::Version;
+use cairn_store::steering::Labels;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StoreArgs {
@@ -48,6 +50,16 @@ pub(crate) struct EmbeddedArgs {
     pub(crate) die_with_parent: u32,
 }
 
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct RemovalArgs {
+    /// Also delete the versions.
+    #[arg(long)]
+    pub(crate) purge: bool,
+    /// Ignore the hold of a cluster.
+    #[arg(long)]
+    pub(crate) take_over: bool,
+}
+
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum HistoryCommand {
     /// List the versions of a name.
@@ -88,6 +100,50 @@ pub(crate) enum HistoryCommand {
         /// Version, in the JSON of a request.
         #[arg(value_parser = |text: &str| serde_json::from_str::<Which>(text))]
         which: Which,
+    },
+    /// Print one line of JSON: the newest version that was saved by a time and has these labels, or an error.
+    Find {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Name of the segment.
+        name: Name,
+        /// Time, in milliseconds since 1970.
+        time: u64,
+        /// Labels, as a JSON object.
+        #[arg(value_parser = |text: &str| serde_json::from_str::<Labels>(text))]
+        labels: Labels,
+    },
+    /// Pin a version, and print one line of JSON.
+    Pin {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Name of the segment.
+        name: Name,
+        /// Number of the version.
+        #[arg(value_parser = |text: &str| text.parse().map(Version))]
+        version: Version,
+    },
+    /// Unpin a version or all, and print one line of JSON.
+    Unpin {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Name of the segment.
+        name: Name,
+        /// Number of the version.
+        #[arg(value_parser = |text: &str| text.parse().map(Version))]
+        version: Option<Version>,
+    },
+    /// Remove a name, and print one line of JSON.
+    Remove {
+        #[command(flatten)]
+        store: StoreArgs,
+        #[command(flatten)]
+        removal: RemovalArgs,
+        /// Only check the removal, and print the pinned versions and the lease on the head.
+        #[arg(long)]
+        check: bool,
+        /// Name of the segment.
+        name: Name,
     },
     /// Print a new key.
     Key {

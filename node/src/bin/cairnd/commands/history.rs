@@ -1,17 +1,22 @@
-//! `cairn history --from`, `cairn global verify` and `cairn global key`. They need no node.
+//! The commands that need no node: `cairn history --from`, `cairn global verify` and `key`, and `cairn pin`, `unpin` and
+//! `rm` with `--to`.
 
+mod existing;
 mod inspect;
 mod key;
 mod names;
+mod pins;
+mod remove;
 mod store;
 
 use std::time::Duration;
 
+use cairn_client_protocol::api;
 use cairn_client_protocol::api::steer::ShownSafetyPin;
-use cairn_client_views::{Document, StoredHistory, VerifiedHistories, VerifiedHistory, View};
+use cairn_client_views::{Document, StoredHistory, StoredVersion, VerifiedHistories, VerifiedHistory, View};
 use cairn_node::env::ObjectError;
 use cairn_node::history::explain;
-use cairn_node_history::{ALIAS_FOLDER, Error, History, Repaired, Verified, repair_head};
+use cairn_node_history::{ALIAS_FOLDER, Entry, Error, History, PinChange, Repaired, Verified, repair_head};
 use cairn_store::archive::key::MARK;
 use cairn_store::name::Name;
 use cairn_store::time::WallTime;
@@ -20,6 +25,7 @@ use crate::args::{HistoryCommand, StoreArgs};
 use crate::failure::{CORRUPT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::{self, Format};
 use crate::small_runtime;
+use existing::Existing;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -43,6 +49,21 @@ pub(crate) fn run(command: HistoryCommand, format: Format) -> Result<u8, Failure
             let (host, secrets) = store.open()?;
             print_result(inspect::check_parts(host, secrets, &name, which))
         }
+        HistoryCommand::Find { store, name, time, labels } => {
+            print_about(&store, name, async |existing| pins::find(existing, WallTime(time), &labels).await)
+        }
+        HistoryCommand::Pin { store, name, version } => {
+            print_about(&store, name, async |existing| pins::change(existing, PinChange::Pin(version)).await)
+        }
+        HistoryCommand::Unpin { store, name, version } => {
+            print_about(&store, name, async |existing| pins::change(existing, PinChange::Unpin(version)).await)
+        }
+        HistoryCommand::Remove { store, removal, check: true, name } => {
+            print_about(&store, name, async |existing| remove::check(existing, removal).await)
+        }
+        HistoryCommand::Remove { store, removal, check: false, name } => {
+            print_about(&store, name, async |existing| remove::remove(existing, removal).await)
+        }
         HistoryCommand::Key { rotate: Some(file) } => key::rotate(&file).map(|()| 0),
         HistoryCommand::Key { rotate: None } => key::print().map(|()| 0),
     }
@@ -54,10 +75,19 @@ fn print_result(query: impl Future<Output: serde::Serialize>) -> Result<u8, Fail
     Ok(0)
 }
 
+/// Works like [`print_result`] for an existing history. An error in the URL or the key is a result too.
+fn print_about<T: serde::Serialize>(
+    store: &StoreArgs,
+    name: Name,
+    query: impl AsyncFnOnce(&Existing) -> Result<T, api::Error>,
+) -> Result<u8, Failure> {
+    print_result(async { query(&Existing::open(store, name)?).await })
+}
+
 async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -> Result<u8, Failure> {
     let (host, secrets) = store.open()?;
     let history = History::new(host.clone(), secrets, name);
-    let versions = match history.versions().await {
+    let mut versions = match history.catalog().await {
         // A directory cannot be listed before its first use.
         Err(Error::Store(_)) if matches!(host.objects.size(MARK).await, Err(ObjectError::Missing)) => Vec::new(),
         listed => listed.map_err(|error| explain(name, error))?,
@@ -65,11 +95,17 @@ async fn list(store: &StoreArgs, name: &Name, since: WallTime, format: Format) -
     if versions.is_empty() {
         return Err(lacks(store, &format!("version of {name}")));
     }
-    let mut view = StoredHistory::new(name, versions.into_iter().filter(|(_, created)| *created >= since));
-    for note in history.safety_pins().await.map_err(|error| explain(name, error))? {
-        view.pin(note.version, &ShownSafetyPin::new(note.cause, note.since));
+    versions.retain(|entry| entry.created >= since);
+    let mut labels = history.labels_of(&versions).await.map_err(|error| explain(name, error))?;
+    let unread = versions.len() - labels.len();
+    let shown = |Entry { version, created, is_pinned, safety_pin, .. }| {
+        let safety_pin = safety_pin.map(|note| ShownSafetyPin::new(note.cause, note.since));
+        StoredVersion::new(version, created, is_pinned, safety_pin.as_ref(), labels.remove(&version))
+    };
+    print(&StoredHistory { name, versions: versions.into_iter().map(shown).collect() }, format)?;
+    if unread > 0 && format == Format::Table {
+        output::note(&format!("note: the labels of {unread} versions were not read; these are marked with ?"));
     }
-    print(&view, format)?;
     Ok(0)
 }
 
@@ -84,7 +120,7 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: F
     for name in names {
         let history = History::new(host.clone(), secrets.clone(), &name);
         if repair
-            && let Some(Repaired { version, newest }) =
+            && let Some(Repaired { version, newest, has_pins, has_retention }) =
                 repair_head(&history).await.map_err(|error| explain(&name, error))?
         {
             if newest > version {
@@ -92,12 +128,18 @@ async fn verify(store: &StoreArgs, mut names: Vec<Name>, repair: bool, format: F
                     "warning: the versions after {version}, up to {newest}, lack objects and are dropped"
                 ));
             }
-            output::note(&format!(
-                "rebuilt the head of {name} at version {version}, without its pins and retention; see docs/bucket.md"
-            ));
+            let rules = match (has_pins, has_retention) {
+                (true, true) => "with its pins and retention",
+                (true, false) => "with its pins, but without its retention; see docs/bucket.md",
+                (false, _) => "without its pins and retention; see docs/bucket.md",
+            };
+            output::note(&format!("rebuilt the head of {name} at version {version}, {rules}"));
         }
         match verify_with_progress(&history, &name, format).await {
             Ok(verified) => {
+                if format == Format::Table && verified.flaws.keys().any(|key| key.ends_with("/rules")) {
+                    output::note(&format!("hint: rewrite its rules with `cairn global verify URL {name} --repair`"));
+                }
                 if verified.are_aliases_denied {
                     output::note(&format!(
                         "warning: the credentials do not reach {ALIAS_FOLDER}/; if {name} is a Kubernetes volume that \

@@ -50,7 +50,7 @@ pub(crate) struct SaveArgs {
     #[arg(long = "label", value_name = "K=V", value_parser = parse_label)]
     labels: Vec<(String, String)>,
     /// Pin the version, so that retention never removes it.
-    #[arg(long, conflicts_with = "to")]
+    #[arg(long)]
     pub(crate) pin: bool,
     /// Move FILE into the node's storage instead of copying it. Not for directories.
     ///

@@ -209,7 +209,25 @@ impl HistoryArgs {
     }
 }
 
+/// The bucket whose history a command changes.
 #[derive(Debug, clap::Args)]
+pub(crate) struct InBucketArgs {
+    /// Change the history in this bucket or directory, without a cluster.
+    #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with = "prefix")]
+    to: Option<String>,
+    /// With --to: the data has no encryption key.
+    #[arg(long, requires = "to")]
+    unencrypted: bool,
+}
+
+impl InBucketArgs {
+    pub(crate) fn store(&self) -> Option<Store> {
+        Some(Store { url: self.to.clone()?, unencrypted: self.unencrypted })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("to", |to| to.conflicts_with_all(["version", "if_digest"])))]
 pub(crate) struct RmArgs {
     #[command(flatten)]
     pub(crate) names: NamesArgs,
@@ -222,8 +240,8 @@ pub(crate) struct RmArgs {
     pub(crate) if_digest: Option<Digest>,
     /// Also delete the name's history in global storage, even if the name was removed earlier.
     ///
-    /// Needs the right `operate`. Exits 4 if the history belongs to another machine or cluster. --prefix does not find
-    /// removed names.
+    /// In a cluster, this needs the right `operate`, and exits 4 if the history belongs to another machine or cluster.
+    /// --prefix does not find removed names.
     #[arg(long, conflicts_with_all = ["version", "if_digest"])]
     pub(crate) purge: bool,
     /// Do not ask for confirmation. Required without a terminal.
@@ -232,6 +250,11 @@ pub(crate) struct RmArgs {
     /// Show what would be removed, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) bucket: InBucketArgs,
+    /// With --to: remove the name of a cluster that is gone.
+    #[arg(long, requires = "to")]
+    pub(crate) take_over: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -241,6 +264,8 @@ pub(crate) struct PinArgs {
     pub(crate) names: NamesArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
+    #[command(flatten)]
+    pub(crate) bucket: InBucketArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -249,6 +274,8 @@ pub(crate) struct UnpinArgs {
     pub(crate) names: NamesArgs,
     #[command(flatten)]
     pub(crate) which: WhichArgs,
+    #[command(flatten)]
+    pub(crate) bucket: InBucketArgs,
 }
 
 #[derive(Debug, clap::Args)]

@@ -20,7 +20,7 @@ use crate::commands::segments::names::for_each;
 const NAMED_MAX: usize = 10;
 
 pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Result<u8, Report> {
-    let RmArgs { names, version, if_digest, purge, yes, dry_run } = args;
+    let RmArgs { names, version, if_digest, purge, yes, dry_run, .. } = args;
     let (is_set, names) = (names.is_set(), names.resolve(client).await?);
     if (is_set || purge) && !yes && !dry_run {
         let what = match version {
@@ -28,14 +28,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
             None if purge => "all versions, even pinned ones, and the history in global storage".into(),
             None => "all versions, even pinned ones,".into(),
         };
-        let named: Vec<_> = names.iter().take(NAMED_MAX).map(Name::as_str).collect();
-        let (count, more) =
-            (views::counted(names.len() as u64, "name", "names"), if names.len() > NAMED_MAX { ", …" } else { "" });
-        confirm(
-            format!("Remove {what} of {count} ({}{more})?", named.join(", ")),
-            format!("nothing of {count} was removed"),
-        )
-        .await?;
+        confirm_all(&what, &names).await?;
     }
     if purge {
         return for_each(names, output, async |name| remove_with_history(client, &name, dry_run, output).await).await;
@@ -43,6 +36,18 @@ pub(crate) async fn run(client: &Client, args: RmArgs, output: &Output) -> Resul
     for_each(names, output, async |name| {
         remove(client, name, version, if_digest, yes || is_set, dry_run, output).await
     })
+    .await
+}
+
+/// Asks once before `what` of several names is removed.
+pub(super) async fn confirm_all(what: &str, names: &[Name]) -> Result<(), Report> {
+    let named: Vec<_> = names.iter().take(NAMED_MAX).map(Name::as_str).collect();
+    let count = views::counted(names.len() as u64, "name", "names");
+    let more = if names.len() > NAMED_MAX { ", …" } else { "" };
+    confirm(
+        format!("Remove {what} of {count} ({}{more})?", named.join(", ")),
+        format!("nothing of {count} was removed"),
+    )
     .await
 }
 
@@ -115,7 +120,11 @@ fn warning(segment: &SegmentDetail, version: Option<Version>) -> Option<String> 
         return Some(format!("warning: without version {version}, only node {node} holds a version of {name}"));
     }
     let pinned = segment.versions.iter().filter(|detail| detail.pinned);
-    let pinned: Vec<String> = pinned.map(|detail| detail.version.to_string()).collect();
+    pin_warning(name, &Vec::from_iter(pinned.map(|detail| detail.version)))
+}
+
+pub(super) fn pin_warning(name: &Name, pinned: &[Version]) -> Option<String> {
+    let pinned: Vec<String> = pinned.iter().map(Version::to_string).collect();
     let noun = if pinned.len() == 1 { "version" } else { "versions" };
     (!pinned.is_empty())
         .then(|| format!("warning: the removal of {name} includes pinned {noun} {}", pinned.join(", ")))
