@@ -245,7 +245,8 @@ fn run(seed: u64) -> [usize; 4] {
 fn two_machines_keep_one_history_and_every_confirmed_version() {
     let count = std::env::var("CAIRN_HISTORY_SEEDS").map_or(10, |count| count.parse().unwrap());
     let runs = Vec::from_iter((0..count).map(run));
-    let [confirmed, resumed, edited, delivered] = [0, 1, 2, 3].map(|nth| runs.iter().map(|run| run[nth]).sum::<usize>());
+    let [confirmed, resumed, edited, delivered] =
+        [0, 1, 2, 3].map(|nth| runs.iter().map(|run| run[nth]).sum::<usize>());
     println!("{confirmed} versions, {resumed} resumed uploads, {edited} edited pins, {delivered} delivered pins");
     assert!(resumed > 0);
     assert!(edited.min(delivered) as u64 > count, "only {edited} and {delivered} pins were acknowledged");
