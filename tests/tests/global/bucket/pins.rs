@@ -50,7 +50,7 @@ fn running_agent_keeps_the_pins_of_its_node_and_of_another_machine() {
     let bucket = Bucket::in_directory();
     save(&bucket, "old", "--pin");
     save(&bucket, "one", "");
-    let mut agent = resume(&bucket, "a", &format!("--standby {KEEP_NOTHING}"), "one");
+    let mut agent = resume(&bucket, "a", KEEP_NOTHING, "one");
     bucket.cairn("pin app --to URL --at now").expect(0);
     upload(&bucket, "a", &mut agent, "two");
     let on_node = |line| Run::of(bucket.command(line).env("CAIRN_KEY", "a/.state.cairn-node/operator.key")).expect(0);
