@@ -58,8 +58,9 @@ fn only_the_own_variable_selects_a_profile_and_a_service_keeps_its_files() {
         printed(command.env("HOME", bucket.dir()).env(variable, "backup"), code)
     };
     with(&bucket, "CAIRN_AWS_PROFILE", "save app key --to URL", 0);
-    for line in ["history app --from URL", "load app --from URL --out out --timeout 1s"] {
-        assert!(with(&bucket, "AWS_PROFILE", line, 5).contains("ignores AWS_PROFILE"), "{line}");
+    for line in ["history app --from URL", "load app --from URL --out out --timeout 5s"] {
+        let text = with(&bucket, "AWS_PROFILE", line, 5);
+        assert!(text.contains("ignores AWS_PROFILE"), "{line}: {text}");
     }
     let unit = with(&bucket, "CAIRN_AWS_PROFILE", "service add app --state /srv/app/ --to URL --dry-run -- true", 0);
     assert!(unit.contains("CAIRN_AWS_SHARED_CREDENTIALS_FILE=") && !unit.contains("AWS_ACCESS_KEY_ID"), "{unit}");
