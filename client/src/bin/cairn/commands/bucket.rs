@@ -8,9 +8,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_client_files::annex::folder_beside;
-use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, with_hint};
+use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, store_warnings, with_hint};
 use cairn_client_protocol::api::Error;
-use cairn_client_protocol::api::history::{TakeOptions, Taken, Which};
+use cairn_client_protocol::api::history::{CheckStore, TakeOptions, Taken, Which};
 use cairn_client_requests::connection::Client;
 use cairn_client_requests::orders::Executed;
 use cairn_client_terminal::destination;
@@ -71,6 +71,10 @@ pub(crate) async fn take(
     };
     let taken =
         client.take_history(name, options, ProgressLine::default().observer(), on_wait).await.map_err(with_hint)?;
+    // A member of an earlier release lacks this request.
+    if let Ok(Some(traits)) = client.send(&CheckStore::default()).await {
+        store_warnings(traits, false).for_each(|warning| output.warn(warning));
+    }
     taken.ok_or_else(|| Report::internal("the storage process has not taken the history"))
 }
 
