@@ -169,7 +169,12 @@ async fn write(
     table.finish().ok_or_else(|| Error::new(Code::Corrupt, format!("the history of {name} lacks blocks")))
 }
 
-async fn next_block(node: &Histories, restore: &mut Restore, begun: Duration) -> Result<Option<Vec<u8>>, Failed> {
+/// Returns the next block of a download that has begun at this time, and outlasts an outage of the store.
+pub(super) async fn next_block(
+    node: &Histories,
+    restore: &mut Restore,
+    begun: Duration,
+) -> Result<Option<Vec<u8>>, Failed> {
     let clock = &node.env.clock;
     let retry_for = clock.now().saturating_sub(begun).clamp(BLOCK_RETRY_MIN, BLOCK_RETRY_MAX);
     let mut waited = Duration::ZERO;

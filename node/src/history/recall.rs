@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_client_protocol::backoff::Backoff;
 use cairn_node_history::{Choice, Error as Failed, Restore};
 use cairn_store::digest::Digest;
 use cairn_store::id::TierId;
@@ -12,11 +11,8 @@ use cairn_store::segment::Version;
 use cairn_store::time::WallTime;
 
 use super::Histories;
+use super::download::next_block;
 use crate::global::{GlobalError, is_there};
-
-/// Number of attempts to read one block. Giving up discards all earlier blocks.
-const BLOCK_ATTEMPTS: u32 = 6;
-const BLOCK_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Reason why a history did not deliver a version.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -48,6 +44,7 @@ pub(crate) struct Recall<'a> {
     node: &'a Histories,
     restore: Restore,
     tier: TierId,
+    begun: Duration,
 }
 
 impl<'a> Recall<'a> {
@@ -59,7 +56,9 @@ impl<'a> Recall<'a> {
         (version, digest): (Version, Digest),
     ) -> Result<Self, RecallError> {
         match Restore::open(&node.history(name), Choice::Number(version)).await {
-            Ok(restore) if restore.manifest().digest == digest => Ok(Self { node, restore, tier }),
+            Ok(restore) if restore.manifest().digest == digest => {
+                Ok(Self { node, restore, tier, begun: node.env.clock.now() })
+            }
             Ok(_) => Err(RecallError::Absent),
             Err(error) => Err(node.confirm_failure(tier, error).await),
         }
@@ -67,15 +66,9 @@ impl<'a> Recall<'a> {
 
     /// Returns the next block, or `None` once all blocks have matched the digest.
     pub(crate) async fn next_block(&mut self) -> Result<Option<Vec<u8>>, RecallError> {
-        let mut backoff = BLOCK_BACKOFF;
-        let mut attempts = 1..BLOCK_ATTEMPTS;
-        loop {
-            match self.restore.next_block().await {
-                Ok(block) => return Ok(block),
-                Err(Failed::Store(_)) if attempts.next().is_some() => {}
-                Err(error) => return Err(self.node.confirm_failure(self.tier, error).await),
-            }
-            self.node.env.clock.sleep(backoff.next_delay()).await;
+        match next_block(self.node, &mut self.restore, self.begun).await {
+            Ok(block) => Ok(block),
+            Err(error) => Err(self.node.confirm_failure(self.tier, error).await),
         }
     }
 }
