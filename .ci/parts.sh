@@ -130,12 +130,12 @@ part_losses() {
 }
 
 part s3 'global storage on two S3 servers' \
-    'node/history node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
-    'global::s3 global::seaweed:: global::bucket::server::'
+    'node/history node/src/history node/src/global node/src/background/global node/src/env node/src/transfer tests/s3d tests/src/store tests/tests/global' \
+    'global::s3 global::seaweed:: global::bucket::server:: global::bucket::interrupted::'
 
-part bucket 'real programs continue from Ceph, MinIO, Garage, SeaweedFS, Azurite and a directory' \
+part bucket 'real programs continue from Ceph, MinIO, Garage, SeaweedFS, Azurite, a directory and a slow line' \
     "node/history node/src/history node/src/service/history node/src/env client/host tests/src/store $external/programs" \
-    'programs::bucket:: programs::gitea::'
+    'programs::bucket:: programs::gitea:: programs::slow_line::'
 
 part http 'the status page in a browser, Prometheus, and a load balancer' \
     "node/src/service node/src/support client/views deploy/prometheus tests/src/browser $external/page $external/pri $external/prom" \

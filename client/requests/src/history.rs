@@ -71,9 +71,23 @@ impl Client {
         keeps_head: bool,
         observer: Option<Observer>,
     ) -> Result<(), Error> {
-        let request =
-            ReleaseHistory { keeps_head, request: self.new_request(), name: name.clone(), wait: self.timeout() };
-        self.until_done(&request, observer.as_ref()).await
+        self.until_done(&self.release_of(name, keeps_head), observer.as_ref()).await
+    }
+
+    /// Works like [`Client::release_history`], for a caller that may be killed if it takes long.
+    pub async fn release_history_urgently(
+        &self,
+        name: &Name,
+        keeps_head: bool,
+        observer: Option<Observer>,
+    ) -> Result<(), Error> {
+        self.until_done(&ReleaseHistory { is_urgent: true, ..self.release_of(name, keeps_head) }, observer.as_ref())
+            .await
+    }
+
+    fn release_of(&self, name: &Name, keeps_head: bool) -> ReleaseHistory {
+        let request = self.new_request();
+        ReleaseHistory { keeps_head, is_urgent: false, request, name: name.clone(), wait: self.timeout() }
     }
 
     /// Sends [`PurgeHistory`], and waits for the deletion. Returns whether the name has had a history.

@@ -71,6 +71,7 @@ pub async fn repair_head(history: &History) -> Result<Option<Repaired>, Error> {
         kept,
         terms: Terms { cluster, segment, epoch, retention, hold: Hold::Released, boot: None },
     };
+    history.probe().await?;
     history.replace_head(&head, tag.as_ref()).await?.ok_or(Error::Taken)?;
     if rules.is_none() {
         // The segment that has delivered pins then delivers them again.

@@ -25,6 +25,8 @@ use super::Histories;
 use super::errors::{explain, superseded};
 use super::source::Source;
 
+/// Time for which an urgent release waits for a compaction. A container gets 10 s for its whole stop.
+const LAST_COMPACTION_MAX: Duration = Duration::from_secs(3);
 /// Time for which a release waits for its sweep. The next writer finishes that.
 const LAST_SWEEP_MAX: Duration = Duration::from_secs(2);
 
@@ -157,15 +159,15 @@ impl Uploader {
     }
 
     /// Flushes, and leaves the history to other machines.
-    pub(crate) async fn release(&self) -> Result<(), Error> {
+    pub(crate) async fn release(&self, is_urgent: bool) -> Result<(), Error> {
         if self.cursor().is_some_and(|cursor| cursor.state == CursorState::Released) {
             return Ok(());
         }
-        // A stop does not wait for a long upload of a base, which the next run continues.
-        let is_rebasing = self.drafts().await.version(Lane::Rebase).is_some() && self.node.setup.serves_one_agent();
         self.flush().await?;
         // A node that lives for one save has no other time for upkeep.
-        if !is_rebasing {
+        if is_urgent {
+            self.node.env.timeout(LAST_COMPACTION_MAX, self.compact()).await;
+        } else {
             self.compact().await;
         }
         self.node.env.timeout(LAST_SWEEP_MAX, self.sweep()).await;

@@ -85,7 +85,10 @@ impl Service {
         let observed = uploader.clone();
         let env = self.core.env.clone();
         let begin = |_| async move {
-            let work = || if request.keeps_head { uploader.flush().boxed() } else { uploader.release().boxed() };
+            let work = || match request.keeps_head {
+                true => uploader.flush().boxed(),
+                false => uploader.release(request.is_urgent).boxed(),
+            };
             retry(&env, request.wait, &work).await
         };
         let jobs = &self.core.requests.history_transfers;

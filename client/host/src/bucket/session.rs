@@ -113,8 +113,9 @@ impl<'a> Session<'a> {
             ended = watch => ended,
         };
         signals.forget_stopper();
+        let is_signalled = signals.has_ended;
         let released = tokio::select! {
-            released = self.release(&mut lineage) => released,
+            released = self.release(&mut lineage, is_signalled) => released,
             () = signals.end() => Err(Error::unavailable("the upload was interrupted")),
         };
         let may_continue = !signals.has_ended;
@@ -219,7 +220,12 @@ impl<'a> Session<'a> {
             }
             let upkeep_failure = status.ok().and_then(|status| status.upkeep_failure);
             if let Some(why) = upkeep_failure.as_ref().filter(|_| !has_reported_upkeep) {
-                self.notes.say(Topic::Waiting, None, None, &format!("warning: the bucket keeps growing: {why}"));
+                self.notes.say(
+                    Topic::Waiting,
+                    None,
+                    None,
+                    &format!("warning: the bucket may keep growing, or lack a pin: {why}"),
+                );
             }
             has_reported_upkeep = upkeep_failure.is_some();
             sleep(if is_idle { IDLE_STATUS_INTERVAL } else { STATUS_INTERVAL }).await;
@@ -248,14 +254,17 @@ impl<'a> Session<'a> {
 
     /// Uploads the last version. Returns `false`, and keeps the head, if the agent has not released its claim: the files
     /// may then be unsaved, or still in use.
-    async fn release(&self, lineage: &mut Lineage) -> Result<bool, Error> {
+    async fn release(&self, lineage: &mut Lineage, is_signalled: bool) -> Result<bool, Error> {
         let client = self.node.client(self.config.settings.last_save);
         let HistoryStatus { head, is_claimed, .. } = self.status(&client).await?;
         lineage::advance(lineage, self.state, head).await;
         if self.is_behind.load(Ordering::Relaxed) {
             self.notes.say(Topic::Waiting, None, None, "waiting for the last upload; a further signal gives it up");
         }
-        let release = async |observer| client.release_history(&self.config.name, is_claimed, observer).await;
+        let release = async |observer| match is_signalled {
+            true => client.release_history_urgently(&self.config.name, is_claimed, observer).await,
+            false => client.release_history(&self.config.name, is_claimed, observer).await,
+        };
         showing(&self.notes, "uploading", release).await?;
         Ok(!is_claimed)
     }

@@ -176,6 +176,9 @@ pub struct StoreTraits {
 pub struct ReleaseHistory {
     /// Only upload and confirm, and let the lease on the head expire.
     pub keeps_head: bool,
+    /// Leave a long compaction to the next writer. Since release 0.5.0.
+    #[serde(default)]
+    pub is_urgent: bool,
     /// The id under which the work is polled.
     pub request: RequestId,
     /// The name.

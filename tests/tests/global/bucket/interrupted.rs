@@ -13,7 +13,7 @@ use super::stop;
 const BUSY: &str = "trap 'exit 0' TERM; while :; do date +%N > a/data/now; sleep 0.1; done";
 
 fn start(bucket: &Bucket) -> Agent {
-    let mut run = bucket.command("run app --state a/data/ --to URL --every 200ms --keep 1 -- sh -c");
+    let mut run = bucket.command("run app --state a/data/ --to URL --every 200ms --keep 1 --lease 6s -- sh -c");
     run.arg(BUSY);
     Agent::start(run)
 }

@@ -177,7 +177,7 @@ async fn release_all(client: &Client) {
     // The lease of a failed release expires.
     segments
         .for_each_concurrent(CONCURRENT_RELEASES, async |it| {
-            drop(client.release_history(&it.name, false, None).await)
+            drop(client.release_history_urgently(&it.name, false, None).await)
         })
         .await;
 }
