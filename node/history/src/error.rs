@@ -5,7 +5,6 @@ use std::io;
 use cairn_store::segment::Version;
 
 use crate::format::flaw::Flaw;
-use crate::probe::Unfit;
 
 /// A failed operation on a history.
 #[derive(Debug, thiserror::Error)]
@@ -52,4 +51,40 @@ pub enum Error {
     /// The store cannot hold a history.
     #[error(transparent)]
     Unfit(#[from] Unfit),
+}
+
+/// The reason why a store cannot hold a history. No retry helps.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    /// The store has accepted a write whose condition fails.
+    #[error("the store ignores the If-Match or If-None-Match of conditional writes")]
+    IgnoresConditions,
+    /// The store has sent this reply to a write with a condition.
+    #[error("the store does not implement conditional writes: {0}")]
+    RejectsConditions(String),
+    /// The store has refused writes whose condition holds.
+    #[error("the store refuses conditional writes whose If-Match or If-None-Match holds")]
+    RefusesValidConditions,
+    /// The store has returned the former content of an object after a write.
+    #[error("the store returns an outdated object after a write")]
+    StaleReads,
+    /// The store has sent this reply to a write that had a checksum.
+    #[error("the store requires a checksum, and does not accept the one that was sent: {0}")]
+    RejectsChecksum(String),
+}
+
+impl Unfit {
+    /// Returns the remedy.
+    pub fn hint(&self) -> &'static str {
+        match self {
+            Self::IgnoresConditions | Self::RejectsConditions(_) | Self::RefusesValidConditions => {
+                "use another store, or add conditional_put=disabled to its s3:// URL and write from only one machine; \
+                 see docs/providers.md#stores-without-conditional-writes"
+            }
+            Self::StaleReads => "use an endpoint without a cache, in the bucket's own region; see docs/providers.md",
+            Self::RejectsChecksum(_) => {
+                "try checksum_algorithm=sha256 or crc64nvme in the URL, or use a bucket without Object Lock"
+            }
+        }
+    }
 }

@@ -19,11 +19,11 @@ use crate::format::secrets::Secrets;
 use crate::format::step::{Step, end_of};
 use crate::host::{Host, Tag};
 use crate::plan::{self, Listing, Routes};
-use crate::probe::PROBE;
 
 /// The directory of all histories.
 pub const FOLDER: &str = "names";
 pub(crate) const HEAD: &str = "head";
+pub(crate) const PROBE: &str = "probe";
 /// Maximum number of objects of one name: three months of one upload a second.
 const OBJECTS_MAX: usize = 1 << 23;
 

@@ -8,12 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 
-use crate::error::Error;
+use crate::error::{Error, Unfit};
 use crate::format::envelope::FRAME_BYTES;
-use crate::history::{HEAD, History};
+use crate::history::{HEAD, History, PROBE};
 use crate::host::Tag;
 
-pub(crate) const PROBE: &str = "probe";
 /// Maximum number of writes for one replacement, and thus of machines whose concurrent checks are sure to end.
 const WRITES_MAX: u32 = 32;
 /// Number of writes that leave the object unchanged before the store counts as unfit. S3 may refuse one for a conflict
@@ -21,42 +20,6 @@ const WRITES_MAX: u32 = 32;
 const FUTILE_WRITES_MAX: u32 = 3;
 /// Precision of a store's time stamps, in milliseconds.
 const STAMP_MS: u64 = 1000;
-
-/// The reason why a store cannot hold a history. No retry helps.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
-    /// The store has accepted a write whose condition fails.
-    #[error("the store ignores the If-Match or If-None-Match of conditional writes")]
-    IgnoresConditions,
-    /// The store has sent this reply to a write with a condition.
-    #[error("the store does not implement conditional writes: {0}")]
-    RejectsConditions(String),
-    /// The store has refused writes whose condition holds.
-    #[error("the store refuses conditional writes whose If-Match or If-None-Match holds")]
-    RefusesValidConditions,
-    /// The store has returned the former content of an object after a write.
-    #[error("the store returns an outdated object after a write")]
-    StaleReads,
-    /// The store has sent this reply to a write that had a checksum.
-    #[error("the store requires a checksum, and does not accept the one that was sent: {0}")]
-    RejectsChecksum(String),
-}
-
-impl Unfit {
-    /// Returns the remedy.
-    pub fn hint(&self) -> &'static str {
-        match self {
-            Self::IgnoresConditions | Self::RejectsConditions(_) | Self::RefusesValidConditions => {
-                "use another store, or add conditional_put=disabled to its s3:// URL and write from only one machine; \
-                 see docs/providers.md#stores-without-conditional-writes"
-            }
-            Self::StaleReads => "use an endpoint without a cache, in the bucket's own region; see docs/providers.md",
-            Self::RejectsChecksum(_) => {
-                "try checksum_algorithm=sha256 or crc64nvme in the URL, or use a bucket without Object Lock"
-            }
-        }
-    }
-}
 
 impl History {
     /// Checks that the store accepts a write if its condition holds, shows it at once, and refuses it otherwise.
