@@ -119,6 +119,8 @@ fn examine(core: &Core, unsettled: &State) -> Survey {
 fn findings(state: &State, after: Duration, lookups: &Lookups) -> (Vec<Finding>, u64) {
     let mut lost = Finding::new("under-replicated, and no good copy is left");
     let mut archived = Finding::new("under-replicated, and only global storage has a good copy");
+    // Another node may have found the history damaged.
+    let mut listed = Finding::new("under-replicated, and only a history has a copy, which is not verified");
     let mut unknown =
         Finding::new("under-replicated, and this node cannot tell yet whether a history has a good copy");
     let mut lacking = Finding::new("under-replicated");
@@ -132,14 +134,16 @@ fn findings(state: &State, after: Duration, lookups: &Lookups) -> (Vec<Finding>,
             let item = || format!("version {version} of {}", segment.name);
             let has_holder = record.durable().next().is_some();
             if !record.durable().any(|copy| state.is_up(copy.node)) {
-                let stored = match state.is_archived(segment.id, *version) {
+                let has_object = state.is_archived(segment.id, *version);
+                let stored = match has_object {
                     true => InHistory::Yes,
                     false => lookups.in_history(state, (segment.id, *version)),
                 };
                 unreadable += u64::from(stored != InHistory::Yes);
                 match (stored, has_holder) {
                     (InHistory::Yes, true) => {}
-                    (InHistory::Yes, false) => archived.add(item),
+                    (InHistory::Yes, false) if has_object => archived.add(item),
+                    (InHistory::Yes, false) => listed.add(item),
                     (_, true) => offline.add(item),
                     (InHistory::Unknown, false) => unknown.add(item),
                     (InHistory::No, false) => lost.add(item),
@@ -158,5 +162,5 @@ fn findings(state: &State, after: Duration, lookups: &Lookups) -> (Vec<Finding>,
     for (segment, version, _) in deferred(state, after) {
         waiting.add(|| format!("version {version} of {}", segment.name));
     }
-    (vec![lost, unknown, archived, lacking, offline, corrupt, missing, waiting], unreadable)
+    (vec![lost, unknown, listed, archived, lacking, offline, corrupt, missing, waiting], unreadable)
 }
