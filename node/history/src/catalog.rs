@@ -56,7 +56,7 @@ impl History {
     }
 
     /// Reads the labels of the pinned versions and then of the newest ones, within fixed limits. Leaves out a version
-    /// whose object is unusable, or was just deleted.
+    /// whose object cannot be read.
     pub async fn labels_of(&self, entries: &[Entry]) -> Result<BTreeMap<Version, Labels>, Error> {
         let mut chosen = Vec::from_iter(entries.iter().rev().copied());
         chosen.sort_by_key(|entry| !entry.is_pinned);
@@ -67,7 +67,7 @@ impl History {
         };
         let read = |entry: Entry| async move {
             match self.labels(entry).await {
-                Err(Error::Unreadable { .. }) => Ok(None),
+                Err(Error::Unreadable { .. } | Error::Store(_) | Error::Denied(_)) => Ok(None),
                 labels => Ok(Some((entry.version, labels?))),
             }
         };

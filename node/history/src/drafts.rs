@@ -29,6 +29,10 @@ pub enum Lane {
     Append,
     /// The upload of a base, for a version that the history has.
     Rebase,
+    /// The upload of a span.
+    Shorten,
+    /// The upload of a base, for a pinned version that the history has skipped.
+    Pin,
 }
 
 /// An object, before and during its upload.
@@ -47,8 +51,8 @@ pub(crate) struct Draft {
 /// The drafts of one segment, in the form that a machine stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DraftRecord {
-    /// The token of this machine's last take.
-    token: Option<String>,
+    /// The token of this machine's last attempt at a take, after that of its own which the attempt was to replace.
+    tokens: Vec<String>,
     /// The first of the consecutive writers that end with that take, and that all were this machine's.
     first_writer: u32,
     drafts: BTreeMap<Lane, Draft>,
@@ -123,25 +127,26 @@ impl Drafts {
         lock(&self.record).drafts.values().map(|draft| draft.step).collect()
     }
 
-    /// Records a take that has replaced the token `former`. Returns the drafts that it has made unusable.
-    pub(crate) async fn follow(&self, former: Option<&str>, token: &str, writer: u32) -> Vec<Draft> {
+    /// Records an attempt to replace the token `former`, whose reply may get lost. Returns the drafts that are unusable.
+    pub(crate) async fn before_take(&self, former: Option<&str>, token: &str, writer: u32) -> Vec<Draft> {
         let mut ended = BTreeMap::new();
         self.change(|record| {
-            if record.token.is_none() || record.token.as_deref() != former {
+            record.tokens.retain(|own| Some(own.as_str()) == former);
+            if record.tokens.is_empty() {
                 record.first_writer = writer;
                 ended = std::mem::take(&mut record.drafts);
             }
-            record.token = Some(token.into());
+            record.tokens.push(token.into());
         })
         .await;
         ended.into_values().collect()
     }
 
-    /// Replaces the draft of a lane. Ignores that of a writer from before another machine's take.
-    pub(crate) async fn set(&self, lane: Lane, draft: Option<Draft>) {
+    /// Replaces the draft of a lane, unless `writer` is from before another machine's take.
+    pub(crate) async fn set(&self, writer: u32, lane: Lane, draft: Option<Draft>) {
         self.change(|record| match draft {
-            Some(draft) if draft.step.writer >= record.first_writer => drop(record.drafts.insert(lane, draft)),
-            Some(_) => {}
+            _ if writer < record.first_writer => {}
+            Some(draft) => drop(record.drafts.insert(lane, draft)),
             None => drop(record.drafts.remove(&lane)),
         })
         .await;

@@ -9,7 +9,7 @@
 mod aliases;
 mod damage;
 mod layout;
-mod machine;
+pub(crate) mod machine;
 mod memory;
 mod old_heads;
 mod pins;

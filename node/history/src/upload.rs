@@ -28,6 +28,13 @@ impl Draft {
         Ok(Self { step, salt: history.host.random(), manifest, fingerprint, size_max, bookmark: None })
     }
 
+    /// Deletes the finished parts.
+    pub(crate) async fn delete_parts(self, history: &History) {
+        if let Some(bookmark) = self.bookmark {
+            history.host.abandon(&history.key(self.step), self.size_max, bookmark).await;
+        }
+    }
+
     /// Returns the preface with which this draft continues, if it has the frames that `step` and `preface` ask for.
     pub(crate) fn continued(&self, history: &History, step: Step, preface: &Preface) -> Option<Preface> {
         let what = |step: Step, digest: Digest| (step.from, step.to, step.level, digest);
@@ -49,7 +56,7 @@ pub(crate) async fn upload(
     draft: &Draft,
     preface: &Preface,
     content: Arc<dyn ReadAt>,
-    progress: Option<&dyn Progress>,
+    progress: &dyn Progress,
 ) -> Result<u64, Error> {
     let key = history.key(draft.step);
     let (envelope, header) = Envelope::create(&history.secrets, &key, draft.salt);
@@ -66,7 +73,7 @@ pub(crate) async fn upload(
             Some(history.host.blocking(|| rest.split_first()).await??)
         })
     });
-    let resume = progress.map(|progress| Resume { from: draft.bookmark.clone(), progress });
+    let resume = Some(Resume { from: draft.bookmark.clone(), progress });
     history.host.put_from(&key, draft.size_max, frames.boxed(), resume).await
 }
 

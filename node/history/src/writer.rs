@@ -69,7 +69,6 @@ impl Writer {
         terms: Terms,
         drafts: Arc<Drafts>,
     ) -> Result<Self, Error> {
-        let former = found.as_ref().map(|found| found.head.writer_token().to_owned());
         if let Some(Found { head, .. }) = &mut found {
             *head = history.catch_up(head.clone()).await?;
             if head.terms.hold == Hold::Removed {
@@ -78,9 +77,14 @@ impl Writer {
         }
         let path = found.as_ref().map(|found| found.head.path.clone()).unwrap_or_default();
         let chain = inherit(history, path.clone()).await?;
-        let tenure = Tenure::begin(history, found, path, terms).await?;
-        let ended = drafts.follow(former.as_deref(), &tenure.head.token, tenure.head.writer).await;
-        let writer = Self {
+        let token = format!("{:016x}", history.host.random_number());
+        let former = found.as_ref().map(|found| &found.head);
+        let number = former.map_or(0, |head| head.writer).saturating_add(1);
+        for draft in drafts.before_take(former.map(Head::writer_token), &token, number).await {
+            draft.delete_parts(history).await;
+        }
+        let tenure = Tenure::begin(history, found, path, terms, token).await?;
+        Ok(Self {
             history: history.clone(),
             number: tenure.head.writer,
             tenure: tenure.into(),
@@ -91,11 +95,7 @@ impl Writer {
             drafts,
             safety_notes: AsyncMutex::default(),
             rules: AsyncMutex::default(),
-        };
-        for draft in ended {
-            writer.delete_parts(draft).await;
-        }
-        Ok(writer)
+        })
     }
 
     /// Returns the writer's number.
@@ -132,7 +132,7 @@ impl Writer {
             None => None,
         };
         match patch {
-            Some(patch) => self.add(Lane::Append, snapshot, newest, patch).await,
+            Some(patch) => self.add(Lane::Append, snapshot, self.new_step(snapshot, newest, 0), patch).await,
             None => self.add_base(Lane::Append, snapshot).await,
         }
     }
@@ -188,7 +188,7 @@ impl Writer {
             self.chain().distrust(lost.to);
             return Err(self.history.unreadable(lost, Flaw::Missing));
         }
-        let writers = BTreeSet::from_iter(listing.keys().map(|step| step.writer));
+        let writers = BTreeSet::from_iter(listing.keys().chain(&unfinished).map(|step| step.writer));
         let head = self.write_head(|head| head.ends.retain(|writer, _| writers.contains(writer))).await?;
         drop(upkeep);
         // An upload may complete its draft at any time.

@@ -52,7 +52,10 @@ impl Histories {
             return Ok(false);
         }
         let history = self.history(name);
-        let failed = |error| explain(name, error).unknown();
+        let failed = |error| {
+            let error = explain(name, error).unknown();
+            Error { message: format!("only the pins in the bucket may remain: {error}"), ..error }
+        };
         let Some(found) = self.briefly(history.head()).await.map_err(failed)? else { return Ok(false) };
         let is_meant = |pinned: &Version| only.is_none_or(|only| only == *pinned);
         if found.head.terms.segment != segment.id || !found.head.user_pins().iter().any(is_meant) {

@@ -171,18 +171,23 @@ impl Uploader {
             self.compact().await;
         }
         self.node.env.timeout(LAST_SWEEP_MAX, self.sweep()).await;
+        let mut pinned = Ok(());
         if self.upkeep_failure().is_some() {
             // This writes a base if an object is missing.
             self.flush().await?;
-            self.pin_earlier().await?;
+            if !is_urgent {
+                pinned = self.pin_earlier().await;
+            }
         }
+        // A retry of the release would find nothing left to do.
+        let pinned = pinned.map_err(|error| Error { retryable: false, ..error });
         let _uploading = self.uploading.lock().await;
         let writer = self.writer().await?;
         self.advance(&writer, CursorState::Released).await?;
         if let Err(error) = self.node.briefly(writer.change_terms(|terms| terms.hold = Hold::Released)).await {
             tracing::warn!(name = %self.name, %error, "failed to release a history; its lease will expire");
         }
-        Ok(())
+        pinned
     }
 
     pub(super) async fn compact(&self) {
@@ -192,27 +197,44 @@ impl Uploader {
 
     /// Continues an unfinished base, or writes one of the last uploaded version if that is due. The bases for pins follow.
     pub(super) async fn rebase(&self) {
-        let state = self.node.cluster.now().state;
-        let (Some(writer), Ok(segment)) = (self.current_writer(), self.segment_in(&state)) else { return };
-        let unfinished = self.unfinished(Lane::Rebase, &state, segment).await;
-        let Some(source) = unfinished.or_else(|| self.status().parent.clone()) else { return };
-        let snapshot = source.snapshot();
-        let bytes = if writer.needs_base(&snapshot) { source.manifest.size } else { 0 };
-        let rebased = self.while_kept(Lane::Rebase, &source, bytes, writer.rebase(&snapshot)).await;
-        let _ = self.report(Duty::Rebase, self.check(rebased));
+        let Some(writer) = self.current_writer() else { return };
+        let rebase = async {
+            for source in self.sources(Lane::Rebase).await {
+                let snapshot = source.snapshot();
+                let bytes = if writer.needs_base(&snapshot) { source.manifest.size } else { 0 };
+                self.while_kept(Lane::Rebase, &source, bytes, writer.rebase(&snapshot)).await?;
+            }
+            Ok(())
+        };
+        let _ = self.report(Duty::Rebase, self.check(rebase.await));
         let _ = self.pin_earlier().await;
     }
 
+    /// Continues an unfinished span, or writes one to the last uploaded version if that is due.
     pub(super) async fn shorten(&self) {
-        let parent = self.status().parent.clone();
-        if let Some((writer, newest)) = self.current_writer().zip(parent) {
-            let _ = self.report(Duty::Shorten, self.check(writer.shorten(&newest.snapshot()).await));
-        }
+        let Some(writer) = self.current_writer() else { return };
+        let shorten = async {
+            for source in self.sources(Lane::Shorten).await {
+                self.while_kept(Lane::Shorten, &source, 0, writer.shorten(&source.snapshot())).await?;
+            }
+            Ok(())
+        };
+        let _ = self.report(Duty::Shorten, self.check(shorten.await));
+    }
+
+    /// Yields the copy of an unfinished compaction, and then the one that was uploaded last by that time.
+    async fn sources(&self, lane: Lane) -> impl Iterator<Item = Source> + Send {
+        let state = self.node.cluster.now().state;
+        let unfinished = match self.segment_in(&state) {
+            Ok(segment) => self.unfinished(lane, &state, segment).await,
+            Err(_) => None,
+        };
+        unfinished.into_iter().chain(std::iter::once_with(|| self.status().parent.clone()).flatten())
     }
 
     /// Returns whether a failed base waits for its next attempt.
     pub(super) fn has_failed_base(&self) -> bool {
-        self.status().failures.contains_key(&Duty::Rebase)
+        self.status().failures.keys().any(|duty| matches!(duty, Duty::Rebase | Duty::Pin))
     }
 
     pub(super) async fn sweep(&self) {

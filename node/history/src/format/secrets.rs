@@ -57,6 +57,11 @@ impl Secrets {
         text.replace(is_padding, "").to_ascii_lowercase().contains(PREFIX)
     }
 
+    /// Returns whether there is no secret.
+    pub fn is_unencrypted(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn writing(&self) -> Option<&Secret> {
         self.0.first()
     }

@@ -34,7 +34,7 @@ pub(super) fn terms(retention: Retention) -> Terms {
     }
 }
 
-pub(super) fn snapshot(version: Version, created_ms: u64, bytes: &[u8]) -> Snapshot {
+pub(crate) fn snapshot(version: Version, created_ms: u64, bytes: &[u8]) -> Snapshot {
     let manifest = Manifest {
         cluster: ClusterId(Uuid::nil()),
         segment: SegmentId(Uuid::nil()),

@@ -151,6 +151,26 @@ fn spans_continue_beside_a_base_which_continues_after_a_restart() {
 }
 
 #[test]
+fn base_that_cannot_continue_gives_way_to_one_of_the_newest_version() {
+    let mut it = Resuming::new(4 * MIB);
+    it.restart(&[2, 1]);
+    let based = it.machine.saved.clone().unwrap();
+    it.sent(Some(3), || block_on(it.machine.writer.rebase(&based)));
+    it.restart(&[3, 2, 1]);
+    assert_eq!(it.sent(None, || block_on(it.machine.writer.rebase(&based))), 0);
+    assert_eq!(it.drafts.version(Lane::Rebase), None);
+}
+
+#[test]
+fn damaged_copy_ends_its_draft() {
+    let mut it = Resuming::new(MIB);
+    let next = it.grow();
+    let truncated = Snapshot { content: Arc::new(it.machine.bytes[..4 * MIB].to_vec()), ..next };
+    assert_matches!(block_on(it.machine.writer.append(&truncated, None)), Err(Error::Local(_)));
+    assert!(it.drafts.version(Lane::Append).is_none() && it.machine.store.shelf().uploaded > 3 * MIB);
+}
+
+#[test]
 fn large_addition_is_sent_once_and_a_base_follows_only_its_removal() {
     let mut machine = Machine::new(2 * MIB, Retention::default());
     machine.store.shelf().uploaded = 0;

@@ -88,7 +88,7 @@ impl Chain {
 
     /// Puts an uploaded step in the place of those that it spans. Ignores it if a newer base has overtaken it.
     pub(super) fn insert(&mut self, step: Step, preface: Preface) {
-        if self.path.first().is_some_and(|base| base.to > step.to) {
+        if self.path.first().is_some_and(|base| base.to > if step.is_base() { step.to } else { step.from }) {
             return;
         }
         let after = |version| self.path.partition_point(|known| known.to <= version);
@@ -105,5 +105,23 @@ impl Chain {
         if !step.is_base() && cached + preface.patch.edits().len() <= CACHED_RANGES_MAX {
             self.prefaces.insert(step, preface.into());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_store::time::WallTime;
+
+    use super::*;
+    use crate::tests::machine::snapshot;
+
+    #[test]
+    fn span_that_a_base_of_its_own_version_has_overtaken_is_ignored() {
+        let preface = snapshot(Version(9), 0, b"state").as_base();
+        let step = |from| Step { writer: 1, to: Version(9), from, time: WallTime(0), level: 0, attempt: 0, size: 0 };
+        let mut chain = Chain::default();
+        chain.insert(step(Version::NONE), preface.clone());
+        chain.insert(step(Version(2)), preface);
+        assert_eq!(chain.path(), [step(Version::NONE)]);
     }
 }

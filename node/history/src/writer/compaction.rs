@@ -42,18 +42,26 @@ impl Writer {
         self.add_base(Lane::Rebase, snapshot).await
     }
 
-    /// Writes a span to an uploaded version, if that is due.
+    /// Writes a span to an uploaded version, if that is due. Gives up an unfinished span to any other version.
     pub async fn shorten(&self, snapshot: &Snapshot) -> Result<(), Error> {
         let _shortening = self.shortening.lock().await;
         let unfinished = self.drafts.version(Lane::Rebase);
-        let Some((span, path)) = self.chain().due_span(&snapshot.manifest, unfinished) else { return Ok(()) };
+        let due = self.chain().due_span(&snapshot.manifest, unfinished);
+        let Some((span, path)) = due else {
+            self.discard(Lane::Shorten).await;
+            return Ok(());
+        };
         let (earlier, replaced) = path.split_at(path.len() - span.steps);
         match self.describe_span(snapshot, replaced.to_vec()).await {
             Err(Error::Unreadable { .. }) => {
                 self.chain().wants_base = true;
+                self.discard(Lane::Shorten).await;
                 Ok(())
             }
-            preface => self.add_span(snapshot, end_of(earlier), span.level, preface?).await,
+            preface => {
+                self.add(Lane::Shorten, snapshot, self.new_step(snapshot, end_of(earlier), span.level), preface?)
+                    .await
+            }
         }
     }
 

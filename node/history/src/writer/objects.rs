@@ -6,7 +6,7 @@ use cairn_store::time::WallTime;
 
 use super::Writer;
 use crate::changes::Snapshot;
-use crate::drafts::{Draft, Drafts, Lane, Sending};
+use crate::drafts::{Draft, Lane, Sending};
 use crate::error::Error;
 use crate::format::envelope::FRAME_BYTES;
 use crate::format::preface::Preface;
@@ -17,19 +17,46 @@ use crate::upload::upload;
 impl Writer {
     pub(super) async fn add_base(&self, lane: Lane, snapshot: &Snapshot) -> Result<(), Error> {
         let owned = snapshot.clone();
-        self.add(lane, snapshot, Version::NONE, self.history.host.blocking(move || owned.as_base()).await?).await
+        let preface = self.history.host.blocking(move || owned.as_base()).await?;
+        self.add(lane, snapshot, self.new_step(snapshot, Version::NONE, 0), preface).await
     }
 
-    /// Uploads a base or a patch, and continues the lane's draft if that has the same frames.
+    /// Uploads an object, and makes it part of the newest path.
     pub(super) async fn add(
         &self,
         lane: Lane,
         snapshot: &Snapshot,
-        from: Version,
+        step: Step,
         preface: Preface,
     ) -> Result<(), Error> {
+        // Such a compaction ends before the newest version. Under a new writer's number, a repair of the head would take
+        // it for the point from which that writer has continued, so it gives way to one of the newest version.
+        if lane != Lane::Append
+            && let Some(draft) = self.drafts.get(lane).filter(|draft| draft.step.to == step.to)
+            && draft.continued(&self.history, step, &preface).is_none()
+        {
+            self.discard(lane).await;
+            return Ok(());
+        }
+        let (step, preface) = self.upload(lane, snapshot, step, preface).await?;
+        self.chain().insert(step, preface);
+        // The object may be dead until the head has it. If this writer was replaced, its successor completes the draft.
+        if self.drafts.get(lane).is_some() {
+            self.write_head(|_| {}).await?;
+        }
+        self.forget(lane).await;
+        Ok(())
+    }
+
+    /// Uploads an object, or completes the lane's draft if that has the same frames. Returns the one that is stored.
+    pub(super) async fn upload(
+        &self,
+        lane: Lane,
+        snapshot: &Snapshot,
+        step: Step,
+        preface: Preface,
+    ) -> Result<(Step, Preface), Error> {
         let Self { history, drafts, .. } = self;
-        let step = self.new_step(snapshot, from, 0);
         let continued = drafts.get(lane).and_then(|draft| Some((draft.continued(history, step, &preface)?, draft)));
         let (preface, draft) = match continued {
             Some(continued) => continued,
@@ -39,46 +66,28 @@ impl Writer {
                 (preface, draft)
             }
         };
-        let recorder = Recorder { drafts, lane, draft: &draft, total: preface.patch.data_bytes() };
+        let recorder = Recorder { writer: self, lane, draft: &draft, total: preface.patch.data_bytes() };
         recorder.show(draft.bookmark.as_ref().map_or(0, |bookmark| bookmark.piece));
-        let size = upload(history, &draft, &preface, snapshot.content.clone(), Some(&recorder)).await?;
-        self.chain().insert(Step { size, ..draft.step }, preface);
-        // The object may be dead until the head has it. If this writer was replaced, its successor completes the draft.
-        if drafts.steps().contains(&draft.step) {
-            self.write_head(|_| {}).await?;
-            drafts.set(lane, None).await;
+        let uploaded = upload(history, &draft, &preface, snapshot.content.clone(), &recorder).await;
+        // A damaged copy must not hold up the later versions.
+        if matches!(uploaded, Err(Error::Local(_))) {
+            self.discard(lane).await;
         }
-        drafts.show(lane, None);
-        Ok(())
-    }
-
-    /// Uploads a span. A failed one starts over, with the patches that have been added meanwhile.
-    pub(super) async fn add_span(
-        &self,
-        snapshot: &Snapshot,
-        from: Version,
-        level: u8,
-        preface: Preface,
-    ) -> Result<(), Error> {
-        let draft = Draft::new(&self.history, self.new_step(snapshot, from, level), &preface)?;
-        let size = upload(&self.history, &draft, &preface, snapshot.content.clone(), None).await?;
-        self.chain().insert(Step { size, ..draft.step }, preface);
-        Ok(())
+        Ok((Step { size: uploaded?, ..draft.step }, preface))
     }
 
     /// Gives up a lane's draft, if it has one.
-    pub(super) async fn discard(&self, lane: Lane) {
-        self.drafts.show(lane, None);
-        if let Some(draft) = self.drafts.get(lane) {
-            self.drafts.set(lane, None).await;
-            self.delete_parts(draft).await;
+    pub async fn discard(&self, lane: Lane) {
+        if let Some(draft) = self.forget(lane).await {
+            draft.delete_parts(&self.history).await;
         }
     }
 
-    pub(super) async fn delete_parts(&self, draft: Draft) {
-        if let Some(bookmark) = draft.bookmark {
-            self.history.host.abandon(&self.history.key(draft.step), draft.size_max, bookmark).await;
-        }
+    pub(super) async fn forget(&self, lane: Lane) -> Option<Draft> {
+        self.drafts.show(lane, None);
+        let draft = self.drafts.get(lane)?;
+        self.drafts.set(self.number, lane, None).await;
+        Some(draft)
     }
 
     pub(super) fn new_step(&self, snapshot: &Snapshot, from: Version, level: u8) -> Step {
@@ -96,7 +105,7 @@ impl Writer {
 
 /// Follows the upload of one draft.
 struct Recorder<'a> {
-    drafts: &'a Drafts,
+    writer: &'a Writer,
     lane: Lane,
     draft: &'a Draft,
     /// The size of the object's data, in bytes.
@@ -107,7 +116,7 @@ impl Recorder<'_> {
     /// Shows that the store has the frames before this one, of which the first has no data.
     fn show(&self, frame: u64) {
         let done = (frame.saturating_sub(1) * FRAME_BYTES as u64).min(self.total);
-        self.drafts.show(self.lane, Some(Sending { version: self.draft.step.to, done, total: self.total }));
+        self.writer.drafts.show(self.lane, Some(Sending { version: self.draft.step.to, done, total: self.total }));
     }
 }
 
@@ -116,6 +125,6 @@ impl Progress for Recorder<'_> {
     async fn reach(&self, piece: u64, parts: Option<serde_json::Value>) {
         self.show(piece);
         let draft = parts.map(|parts| Draft { bookmark: Some(Bookmark { piece, parts }), ..self.draft.clone() });
-        self.drafts.set(self.lane, draft).await;
+        self.writer.drafts.set(self.writer.number, self.lane, draft).await;
     }
 }

@@ -7,14 +7,13 @@ use cairn_store::segment::Version;
 
 use super::Writer;
 use crate::changes::Snapshot;
-use crate::drafts::Draft;
+use crate::drafts::Lane;
 use crate::error::Error;
 use crate::format::head::Head;
 use crate::format::rules::{Delivered, Rules};
 use crate::format::step::Step;
 use crate::pins::{PinRefusal, has_room, is_pinnable};
 use crate::plan::{self, Listing};
-use crate::upload::upload;
 
 /// Maximum number of writes of the head for one change of its pins. Each concurrent edit can undo one.
 const WRITES_MAX: u32 = 4;
@@ -52,6 +51,13 @@ impl Writer {
             new.iter().any(|version| is_ready(head, version))
         };
         let mut delivered = &before & &own;
+        if !ended.is_empty() {
+            // If this record outlasted a pin, the next writer would take the same pin for delivered when it is set again.
+            let rest = Some(Delivered { segment, pins: delivered.clone() });
+            known.saved = None;
+            self.history.save_rules(Some((self.number, &rest))).await?;
+            known.delivered = rest;
+        }
         let mut is_full = false;
         if has_ready || !ended.is_empty() {
             let change = |head: &mut Head| {
@@ -68,10 +74,8 @@ impl Writer {
             known.delivered = Some(Delivered { segment, pins: delivered.clone() });
         }
         self.save_changed_rules(known).await?;
-        if is_full {
-            return Err(too_many_pins());
-        }
-        Ok(own.difference(&delivered).copied().filter(|version| *version < self.newest()).collect())
+        // An upload must not fail for a pin that has no room, so that is left to the upkeep.
+        Ok(own.difference(&delivered).copied().filter(|version| is_full || *version < self.newest()).collect())
     }
 
     /// Pins a version before the newest. Unless the head still keeps it, that takes an upload of `snapshot` as a base.
@@ -89,11 +93,18 @@ impl Writer {
             return Err(too_many_pins());
         }
         let listing = self.history.list("").await?;
-        if !is_pinnable(&head, &listing, version) {
+        // The object of a draft may be complete, but not yet verified.
+        if self.drafts.version(Lane::Pin) == Some(version) && snapshot.is_some()
+            || !is_pinnable(&head, &listing, version)
+        {
             let Some(snapshot) = snapshot else { return Ok(false) };
             self.add_earlier_base(&head, &listing, snapshot).await?;
         }
-        self.write_pins(|head| head.pin(version)).await.map(|_| true)
+        self.write_pins(|head| head.pin(version)).await?;
+        if self.drafts.version(Lane::Pin) == Some(version) {
+            self.forget(Lane::Pin).await;
+        }
+        Ok(true)
     }
 
     /// Updates the copy of a mirrored node's head, after a confirmation. Without a pin, a repair has no use for it.
@@ -150,8 +161,7 @@ impl Writer {
         let step = Step { writer: passed.writer, ..self.new_step(snapshot, Version::NONE, 0) };
         let owned = snapshot.clone();
         let preface = self.history.host.blocking(move || owned.as_base()).await?;
-        let draft = Draft::new(&self.history, step, &preface)?;
-        upload(&self.history, &draft, &preface, snapshot.content.clone(), None).await.map(drop)
+        self.upload(Lane::Pin, snapshot, step, preface).await.map(drop)
     }
 }
 

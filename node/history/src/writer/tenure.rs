@@ -23,8 +23,8 @@ impl Tenure {
         found: Option<Found>,
         path: Vec<Step>,
         terms: Terms,
+        token: String,
     ) -> Result<Self, Error> {
-        let token = format!("{:016x}", history.host.random_number());
         let mut tenure = Self {
             head: Head { writer: 1, token, ends: [].into(), path, pins: [].into(), kept: [].into(), terms },
             tag: None,

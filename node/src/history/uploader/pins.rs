@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use cairn_client_protocol::api::Error;
-use cairn_node_history::Writer;
+use cairn_node_history::{Lane, Writer};
 use cairn_store::segment::Version;
 
 use super::{Duty, Uploader};
@@ -39,8 +39,16 @@ impl Uploader {
         let Some(writer) = self.current_writer() else { return Ok(()) };
         let pin_all = async {
             let mut result = Ok(());
-            for version in self.deliver_pins(&writer).await? {
-                result = result.and(self.pin_one(&writer, version).await);
+            let versions = self.deliver_pins(&writer).await?;
+            let drafts = self.drafts().await;
+            if drafts.version(Lane::Pin).is_some_and(|begun| !versions.contains(&begun)) {
+                writer.discard(Lane::Pin).await;
+            }
+            for version in versions {
+                // Another upload would replace the unfinished one.
+                if drafts.version(Lane::Pin).is_none_or(|begun| begun == version) {
+                    result = result.and(self.pin_one(&writer, version).await);
+                }
             }
             result
         };

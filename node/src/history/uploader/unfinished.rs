@@ -28,9 +28,9 @@ impl Uploader {
     pub(crate) fn uploading(&self) -> Option<Uploading> {
         let shown = |lane| {
             let Sending { version, done, total } = self.drafts.get()?.sending(lane)?;
-            Some(Uploading { version, done, total, is_compaction: lane == Lane::Rebase })
+            Some(Uploading { version, done, total, is_compaction: lane != Lane::Append })
         };
-        shown(Lane::Append).or_else(|| shown(Lane::Rebase))
+        [Lane::Append, Lane::Rebase, Lane::Pin].into_iter().find_map(shown)
     }
 
     /// Adds the progress of each upload of a new version to a request's meter.

@@ -70,9 +70,10 @@ impl MultipartStore for Checksums {
     /// aborted and reported as missing, so that the caller begins another.
     async fn put_part(&self, path: &Path, id: &MultipartId, nth: usize, data: PutPayload) -> Result<PartId> {
         match self.client().put_part(path, id, nth, data).await {
-            Err(error) if is_about_checksum(&error) && !self.has_own_choice() => {
+            Err(error) if is_about_checksum(&error) => {
+                let client = if self.has_own_choice() { &self.configured } else { self.adapt()? };
                 // A lifecycle rule deletes the upload if this request fails.
-                let _ = self.adapt()?.abort_multipart(path, id).await;
+                let _ = client.abort_multipart(path, id).await;
                 Err(Error::NotFound { path: path.to_string(), source: error.into() })
             }
             done => done,
