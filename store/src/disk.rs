@@ -9,6 +9,7 @@
 //! <dir>/seed                            the member through which the node joined, until it knows others
 //! <dir>/history-restarts                the newest version of each name when a restart ended its history's writer
 //! <dir>/history-outage                  marks a node that could not reach global storage to take a history
+//! <dir>/history-standby                 marks a node that has stood by for a history, so that its URL is no mistake
 //! <dir>/history-uploads                 the salts and the finished parts of its unfinished uploads to histories
 //! <dir>/snapshots/state                 the newest durable snapshot of the replicated state
 //! <dir>/spool/                          applications write here; `.node` in it identifies the node

@@ -45,6 +45,21 @@ impl Disk {
         self.remove(&self.outage_mark()).map(drop)
     }
 
+    /// Returns whether the node has stood by for another machine's lease on a history.
+    pub fn has_standby_mark(&self) -> io::Result<bool> {
+        self.exists(&self.standby_mark())
+    }
+
+    /// Durably records that, unless it is recorded.
+    pub fn mark_standby(&self) -> io::Result<()> {
+        let path = self.standby_mark();
+        if self.exists(&path)? { Ok(()) } else { self.replace(&path, &path.with_extension("tmp"), |_| Ok(())) }
+    }
+
+    fn standby_mark(&self) -> PathBuf {
+        self.dir().join("history-standby")
+    }
+
     fn read_record(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
         match self.files.read(path, RECORD_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client_protocol::api::history::{TakeHistory, Taken, Taking, Which};
+use cairn_client_protocol::api::history::{TakeHistory, TakeOptions, Taken, Taking, Which};
 use cairn_client_protocol::api::{Code, Error};
 use cairn_node_history::{Admission, Tip};
 use cairn_store::archive::history::{Cursor, CursorState};
+use cairn_store::disk::Disk;
 use cairn_store::id::{RequestId, SegmentId};
 use cairn_store::lease::LEASE_MAX;
 use cairn_store::meta::{Command, Rejection, Request, Scope, State};
@@ -52,6 +53,15 @@ impl Take<'_> {
         let taking = self.read_and_continue(&mut could_read).await;
         self.has_read_tip.fetch_or(could_read, Ordering::Relaxed);
         drop(turn);
+        let TakeOptions { standby, has_seen_lease, .. } = self.request.options;
+        if standby
+            && !has_seen_lease
+            && self.histories.setup.serves_one_agent()
+            && matches!(taking, Ok(Taking::Leased { .. }))
+            && let Err(error) = self.service.core.env.on_disk(Disk::mark_standby).await
+        {
+            tracing::error!(%error, "failed to record that this machine stands by; a mistyped URL would not be refused");
+        }
         match &taking {
             Err(error) if error.code == Code::Unavailable => self.histories.record_outage(could_read).await,
             // The caller takes this lease for expired, and would ask again without a pause.

@@ -8,7 +8,7 @@ use cairn_tests::bucket::Bucket;
 use cairn_tests::store::S3;
 use cairn_tests::{Run, bins};
 
-use super::{load, save};
+use super::{load, resume, save, start, stop};
 
 /// Returns a command that prints for people.
 fn typed(bucket: &Bucket, line: &str) -> Command {
@@ -106,7 +106,7 @@ fn output_shows_the_chosen_time_and_nothing_of_a_cluster() {
     let bucket = Bucket::in_directory();
     save(&bucket, "one", "");
     let chosen = format!("version 1 of app, saved at {}", bucket.versions("app")[0]["created"].as_str().unwrap());
-    let missing = "saved by 2020-01-31T19:05:00.999Z";
+    let missing = "read as 2020-01-31T19:05:00.999Z";
     for (line, code, words) in [
         ("load app --from URL --at now --out out", 0, chosen.as_str()),
         ("rollback app --to URL --at now", 0, &chosen),
@@ -122,4 +122,17 @@ fn output_shows_the_chosen_time_and_nothing_of_a_cluster() {
         let jargon = ["node", "cluster", "leader", "epoch", "replica", "segment"].into_iter().find(has);
         assert!(text.contains(words) && jargon.is_none(), "{line}: {text}");
     }
+}
+
+#[test]
+fn standby_that_has_only_waited_refuses_another_url() {
+    let bucket = Bucket::in_directory();
+    bucket.folder("store/other");
+    save(&bucket, "one", "");
+    let _owner = resume(&bucket, "a", "", "one");
+    let mut standby = start(&bucket, "b", "--standby");
+    standby.until("standing_by");
+    stop(standby).expect(0);
+    let mistyped = bucket.cairn("run app --state b/state --to URL/other --standby -- true");
+    assert!(mistyped.expect(2).stderr.contains("this state is saved to"));
 }

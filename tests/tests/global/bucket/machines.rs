@@ -88,7 +88,7 @@ fn files_begin_a_new_history_with_a_warning_only_after_a_crash() {
         }
         let mut agent = resume(&bucket, "a", "", "one");
         agent.until("started");
-        let has_warned = agent.all().iter().any(|line| line.to_string().contains("left from another cluster"));
+        let has_warned = agent.all().iter().any(|line| line.to_string().contains("left from another bucket"));
         assert_eq!(has_warned, has_crashed);
         stop(agent).expect(0);
         assert_eq!(load(&bucket, ""), "one");

@@ -64,9 +64,9 @@ fn note(name: &Name, version: Version, saved: Option<String>, output: &Output) {
 pub(super) fn explain<E: Into<Report>>(name: &Name, which: Which) -> impl FnOnce(E) -> Report {
     move |error| match (error.into(), which) {
         (report, Which::At(time)) if report.exit == Code::NotFound.exit() && time != NOW => Report {
-            message: format!("{name} keeps no version that was saved by {}", views::time(time).unwrap_or_default()),
+            message: format!("{}; --at was read as {}", report.message, views::time(time).unwrap_or_default()),
             hint: Some(format!(
-                "without an offset such as +02:00, times are in UTC; see `cairn history {name} --from URL`"
+                "without an offset such as +02:00, times are in UTC; check the URL and the name with `cairn history {name} --from URL`"
             )),
             ..report
         },

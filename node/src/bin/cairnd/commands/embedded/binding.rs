@@ -1,6 +1,6 @@
 //! Binds a node's directory to one store. A mistyped URL would otherwise begin a second history in silence.
 //!
-//! The binding is final once the directory has had a version, or has taken a history. Until then, all its starts were
+//! The binding is final once the directory has had a version, has taken a history, or has stood by for one. Until then, all its starts were
 //! refused, and another URL resets it.
 
 use std::fs::{self, DirBuilder, DirEntry};
@@ -21,8 +21,16 @@ const URL_FILE: &str = "url";
 /// The file that also has the options and the endpoint. 0.4.0 writes none.
 const ADDRESS_FILE: &str = "url-options";
 /// The files and the directories that make up the node. A reset leaves all else, which may be the user's.
-const NODE_FILES: [&str; 7] =
-    ["node.toml", "keyring", "log-begun", "role", "history-restarts", OPERATOR_FILE, APPLICATION_FILE];
+const NODE_FILES: [&str; 8] = [
+    "node.toml",
+    "keyring",
+    "log-begun",
+    "role",
+    "history-restarts",
+    "history-standby",
+    OPERATOR_FILE,
+    APPLICATION_FILE,
+];
 const NODE_FOLDERS: [&str; 3] = ["log", "snapshots", "catalogue"];
 
 /// A node's directory, and the store that this start names.
@@ -70,7 +78,10 @@ impl<'a> Binding<'a> {
             }
             None => {}
             Some(_) if self.is_same() && known_address.as_deref() == Some(address) => return Ok(()),
-            Some(_) if self.reset_if_unused(must_exist && !self.is_same())? => {}
+            // Without that file, the directory may be that of a standby of 0.4.0, which has left no mark.
+            Some(known)
+                if (known_address.is_some() || must_exist || self.is_same() || known.is_empty())
+                    && self.reset_if_unused(must_exist && !self.is_same())? => {}
             Some(_) if self.is_same() => return Ok(()),
             Some(known) => {
                 let failure = Failure::new(format!("this state is saved to {known}, not to {place}")).exit(USAGE);
@@ -107,8 +118,11 @@ impl<'a> Binding<'a> {
         Ok(true)
     }
 
-    /// Returns whether the stopped node has had a version or has taken a history. One that is damaged may have.
+    /// Returns whether the stopped node has had a version, or has taken or awaited a history. One that is damaged may have.
     fn is_used(&self, ignores_takes: bool) -> bool {
+        if !ignores_takes && Disk::unchecked(self.dir).has_standby_mark().unwrap_or(true) {
+            return true;
+        }
         let mut is_damaged = false;
         match newest_state(self.dir, &mut |finding| is_damaged |= finding.bad) {
             Ok(Some((state, _))) if !is_damaged => {
