@@ -54,7 +54,7 @@ pub struct GlobalSummary {
 /// Compares the cluster's data in global storage with `state`. `moved` receives the number of newly read bytes.
 ///
 /// # Errors
-/// The store is unreachable or is not initialised as global storage. If `secrets` cannot open the newest backup, the
+/// The store is unreachable or is not initialised as global storage. If `secrets` has a key that cannot open the newest backup, the
 /// error has the kind [`io::ErrorKind::InvalidInput`].
 pub fn check<'a>(
     state: &'a State,
@@ -181,6 +181,9 @@ async fn check_backups(
         let path = Path::new(&one.key);
         match one.decode(&bytes, secrets) {
             Ok(_) => {}
+            Err(Unusable::Key(flaw)) if secrets.is_unencrypted() => {
+                report(Finding::note(What::Object, path, format!("the backup was not checked: it {flaw}"), EXPIRED));
+            }
             Err(Unusable::Key(flaw)) if kept.last() == Some(one) => {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("the backup {} {flaw}", one.key)));
             }

@@ -115,9 +115,8 @@ fn fsck_needs_the_key_of_the_backups_and_finds_their_damage() {
         Run::of(command.arg(format!("--global={}", url_of(&bucket.folder("store")))).env("CAIRN_GLOBAL_KEY", key))
     };
     assert!(check(&bucket.key_file()).expect(0).json()["global"]["backups"].as_u64() >= Some(1));
-    for key in [other_key(&bucket), PathBuf::new()] {
-        assert!(check(&key).expect(2).stderr.contains("needs the encryption key"));
-    }
+    assert!(check(&other_key(&bucket)).expect(2).stderr.contains("needs the encryption key"));
+    assert!(check(&PathBuf::new()).expect(0).text().contains("the backup was not checked"));
     files::flip(&backups(&bucket)[0], 60);
     check(&bucket.key_file()).expect(6);
 }
