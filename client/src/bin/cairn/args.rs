@@ -87,7 +87,8 @@ pub(crate) enum Command {
     Pin(PinArgs),
     /// Unpin versions of a segment. Versions that were kept only by their pin are removed.
     ///
-    /// Without --version, --label or --at, all versions are unpinned. A pin that was set with --to ends with --to.
+    /// Without --version, --label or --at, all versions are unpinned. For a name that was imported from a
+    /// bucket, that includes the pins which only the bucket has.
     Unpin(UnpinArgs),
     /// Keep older versions by age, hour, day or number, beside the newest ones.
     ///
