@@ -24,6 +24,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use serde::{Deserialize, Serialize};
 
 use crate::fault::Cause;
+pub use crate::input::credentials::GLOBAL_KEY_VARIABLE;
 use crate::input::{self, address};
 
 /// The variable that names a client's key file, or holds the key itself.
@@ -252,9 +253,6 @@ fn decode(text: &str) -> Option<(Secret, PublicKey)> {
 fn checksum(bytes: &[u8]) -> [u8; 4] {
     crc32c::crc32c(bytes).to_le_bytes()
 }
-
-/// The variable with the key file of the histories in global storage, or with the text of that file.
-pub const GLOBAL_KEY_VARIABLE: &str = "CAIRN_GLOBAL_KEY";
 
 /// Returns the value of [`KEY_VARIABLE`], for [`Key::read`]. An empty variable counts as unset.
 pub fn named_file() -> Option<PathBuf> {

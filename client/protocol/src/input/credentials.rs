@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::key::GLOBAL_KEY_VARIABLE;
-
+/// The variable with the key file of the histories in global storage, or with the text of that file.
+pub const GLOBAL_KEY_VARIABLE: &str = "CAIRN_GLOBAL_KEY";
 /// The start of each own variable.
 pub const OWN: &str = "CAIRN_";
 /// The start of each provider's shared variables.
