@@ -22,7 +22,7 @@ const PHRASES: &[(&str, &str)] = &[
         "check the key's rights with `cairn key ls`, and the permissions of the node's socket and spool",
         "check the permissions of the directory of the local copies",
     ),
-    ("check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS", "see the errors above"),
+    ("check that cairnd is running there, and check --endpoint and CAIRN_ENDPOINTS", "increase --timeout"),
     ("check the node's log, or set", "see the errors above, or set"),
     ("check the node's log; the node stops now and recovers when it is restarted", "check this machine's disk"),
     ("free space on the leader, or remove segments with `cairn rm`", "free some space"),
