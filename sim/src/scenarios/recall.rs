@@ -61,7 +61,8 @@ async fn save_and_corrupt(cluster: &Cluster, name: &str) -> anyhow::Result<(Vec<
     let mut bytes = cluster.rng.bytes(STATE_BYTES);
     for _ in 0..2 {
         bytes.splice(..8, cluster.rng.bytes(8));
-        let request = SaveRequest { ack: Ack::Global, replicas: 1, ..cluster.save_request(name)? };
+        // The first version shares the damaged block, and nothing would read it.
+        let request = SaveRequest { ack: Ack::Global, replicas: 1, keep: 1, ..cluster.save_request(name)? };
         cluster.save_with("n1", &request, &bytes).await??;
     }
     let copies = cluster.until("all copies", || durable(cluster, name).filter(|it| it.len() == COPIES)).await?;
