@@ -81,7 +81,8 @@ def traffic(cleanup: ExitStack, scale: Scale) -> Iterator[Result]:
     until_logged(agent(cleanup, line, "app", "standby", "--standby"), "standing by")
     before = line.down.carried
     time.sleep(scale.bucket_seconds)
-    yield Result("Download of an idle standby", "KiB/min", [(line.down.carried - before) / 1024 * 60 / scale.bucket_seconds])
+    kibibytes = (line.down.carried - before) / 1024
+    yield Result("Download of an idle standby", "KiB/min", [kibibytes * 60 / scale.bucket_seconds])
 
 
 def upload_file(owner: Process, port: int, name: str, mebibytes: int) -> None:
