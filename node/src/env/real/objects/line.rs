@@ -179,7 +179,8 @@ mod tests {
     async fn large_requests_run_side_by_side_only_after_a_fast_one() {
         let line = Arc::<Line>::default();
         assert_eq!(starts(&line, &[8 << 20, 8 << 20, 100], 30).await, [0, 30, 0]);
-        assert_eq!(starts(&line, &[8 << 20; 3], 1).await, [0, 1, 1]);
+        assert_eq!(starts(&line, &[8 << 20; 2], 1).await, [0, 1]);
+        assert_eq!(starts(&line, &[8 << 20; 2], 1).await, [0, 0]);
         line.turn(8 << 20).await.send(async { Err::<(), _>(()) }).await.unwrap_err();
         assert_eq!(starts(&line, &[8 << 20; 2], 30).await, [0, 30]);
     }
