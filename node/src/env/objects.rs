@@ -35,7 +35,7 @@ pub trait Objects: Send + Sync {
         Duration::MAX
     }
 
-    /// Returns the facts that the store's options and its replies so far have shown.
+    /// Returns the facts that the store's options and its replies have shown.
     fn observed(&self) -> Observed {
         Observed::default()
     }

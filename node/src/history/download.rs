@@ -23,7 +23,7 @@ use super::{Histories, HistoryRole, explain};
 use crate::support::jobs::Meter;
 
 /// Bounds of the time for which one block is retried. Giving up discards all earlier blocks, so between these bounds
-/// that time is as long as they have taken.
+/// that time equals the duration of their download.
 const BLOCK_RETRY_MIN: Duration = Duration::from_secs(15);
 const BLOCK_RETRY_MAX: Duration = Duration::from_secs(3600);
 const BLOCK_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(10));

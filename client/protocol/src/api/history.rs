@@ -42,7 +42,7 @@ pub struct TakeOptions {
     /// Let that segment continue even if it has released the history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offline_after_release: bool,
-    /// Read only the head for as long as it has another machine's lease, which an earlier reply has shown.
+    /// Read only the head while it has another machine's lease, which an earlier reply has shown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_seen_lease: bool,
     /// Import the bytes of this version, under the number after the newest.

@@ -43,7 +43,7 @@ struct World {
     unpinned: RefCell<BTreeSet<Version>>,
 }
 
-/// The part of a machine that survives its lives.
+/// The part of a machine that survives its restarts.
 #[derive(Default)]
 struct Disk {
     drafts: Arc<Drafts>,

@@ -62,7 +62,7 @@ async fn list(core: &Core, segment: Arc<Segment>, due: Vec<Version>) {
         tracing::warn!(name = %segment.name, %error, "failed to look up a version without a live copy in its history");
     }
     for (version, record) in due.into_iter().filter_map(|version| Some((version, segment.versions.get(&version)?))) {
-        // The time tells a version from another of the same number. A download compares the digest.
+        // The time distinguishes a version from another of the same number. A download compares the digest.
         let lookup = match &listed {
             Ok(listed) if listed.contains(&(version, record.created)) => Lookup::Listed(tier),
             Ok(_) => Lookup::Absent,

@@ -1,4 +1,4 @@
-//! What a user types, and what that user reads: URLs, keys, credentials, times and messages.
+//! A user's input and output: URLs, keys, credentials, times and messages.
 
 use std::fs;
 use std::process::Command;

@@ -52,7 +52,7 @@ impl<'a> Binding<'a> {
         self.known.as_deref() == Some(self.place)
     }
 
-    /// Returns whether the directory has the files of any version. One that cannot be read may have some.
+    /// Returns whether the directory has the files of any version. An unreadable directory may have some.
     pub(super) fn has_copies(&self) -> bool {
         let is_used = |shard: DirEntry| shard.path().read_dir().map_or(true, |mut files| files.next().is_some());
         match self.dir.join("segments").read_dir() {
@@ -118,7 +118,7 @@ impl<'a> Binding<'a> {
         Ok(true)
     }
 
-    /// Returns whether the stopped node has had a version, or has taken or awaited a history. One that is damaged may have.
+    /// Returns whether the stopped node has had a version, or has taken or awaited a history. A damaged node may have.
     fn is_used(&self, ignores_takes: bool) -> bool {
         if !ignores_takes && Disk::unchecked(self.dir).has_standby_mark().unwrap_or(true) {
             return true;
