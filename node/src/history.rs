@@ -110,8 +110,7 @@ impl Histories {
     }
 
     fn history(&self, name: &Name) -> History {
-        let Env { clock, rng, spawn, .. } = self.env.clone();
-        let host = HistoryHost { objects: self.setup.objects.clone(), clock, rng, spawn };
+        let host = HistoryHost::new(&self.env, self.setup.objects.clone());
         History::new(Arc::new(host), self.setup.secrets.clone(), name)
     }
 

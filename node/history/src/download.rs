@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{StreamExt, stream};
 
 use crate::error::Error;
 use crate::format::envelope::{Envelope, FRAME_BYTES, HEADER_BYTES, LENGTH_BYTES, frame_length};
@@ -14,6 +13,7 @@ use crate::format::preface::{COUNTS_BYTES, Preface};
 use crate::format::secrets::SecretId;
 use crate::format::step::Step;
 use crate::history::History;
+use crate::host::PendingRead;
 
 /// Minimum size of a request, in bytes. Most patches need only one.
 const REQUEST_BYTES_MIN: u64 = 256 << 10;
@@ -21,7 +21,7 @@ const REQUEST_BYTES_MIN: u64 = 256 << 10;
 const PREFACE_BYTES_MIN: u64 = 16 << 10;
 /// Maximum size of a request, in bytes. A longer read is divided into concurrent requests.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Number of bytes that all objects of one operation read ahead.
+/// Number of bytes that all objects of one operation request at one time. The same number may await its reader.
 pub(crate) const READ_AHEAD_BYTES: u64 = 16 << 20;
 /// Number of objects that an operation opens or deletes concurrently.
 pub(crate) const CONCURRENT_OBJECTS: usize = 16;
@@ -41,8 +41,14 @@ impl Download {
     pub(crate) async fn open(history: &History, step: Step, read_ahead: u64) -> Result<(Preface, Self), Error> {
         let unreadable = |flaw| history.unreadable(step, flaw);
         let window = Window::new(read_ahead);
-        let mut sealed =
-            Sealed { history: history.clone(), step, window, buffer: BytesMut::new(), unread: 0..step.size };
+        let mut sealed = Sealed {
+            history: history.clone(),
+            step,
+            window,
+            buffer: BytesMut::new(),
+            unread: 0..step.size,
+            pending: [].into(),
+        };
         sealed.fill(HEADER_BYTES).await?;
         let header = sealed.buffer.split_to(HEADER_BYTES);
         let envelope = Envelope::of_header(&history.secrets, &history.key(step), &header).map_err(unreadable)?;
@@ -129,38 +135,59 @@ impl Window {
     }
 }
 
-/// The stored bytes of an object. No request stays open between two reads, because the next may be much later.
+/// The stored bytes of an object. Each request runs to its end by itself, because the next read may be much later.
 struct Sealed {
     history: History,
     step: Step,
     window: Window,
     buffer: BytesMut,
+    /// The bytes that have not reached the buffer.
     unread: Range<u64>,
+    /// The requests for the first of those bytes, in order.
+    pending: VecDeque<PendingRead>,
 }
 
 impl Sealed {
     /// Reads until the buffer has `length` bytes.
     async fn fill(&mut self, length: usize) -> Result<(), Error> {
-        if self.buffer.len() < length {
-            let fetched = self.fetch(((length - self.buffer.len()) as u64).max(self.window.bytes)).await;
-            fetched.inspect_err(|_| self.window.shrink())?;
+        while self.buffer.len() < length {
+            if self.unread.is_empty() {
+                return Err(self.unreadable(Flaw::Missing));
+            }
+            if self.pending.is_empty() {
+                self.request(((length - self.buffer.len()) as u64).max(self.window.bytes));
+            }
+            if let Err(error) = self.receive().await {
+                self.pending.clear();
+                self.window.shrink();
+                return Err(error);
+            }
             self.window.grow();
+            // On a good line, the next window arrives while this one is decrypted.
+            if self.window.bytes >= REQUEST_BYTES_MAX as u64 {
+                self.request(self.window.bytes);
+            }
         }
-        if self.buffer.len() < length { Err(self.unreadable(Flaw::Missing)) } else { Ok(()) }
+        Ok(())
     }
 
-    async fn fetch(&mut self, length: u64) -> Result<(), Error> {
-        let Self { history, step, buffer, unread, .. } = self;
-        let key = history.key(*step);
+    fn request(&mut self, length: u64) {
+        let Self { history, step, unread, .. } = self;
         let end = unread.end.min(unread.start + length);
-        let starts = (unread.start..end).step_by(REQUEST_BYTES_MAX);
-        let reads = starts.map(|start| history.host.read(&key, start..end.min(start + REQUEST_BYTES_MAX as u64)));
-        let mut parts = stream::iter(Vec::from_iter(reads)).buffered(CONCURRENT_OBJECTS);
-        while let Some(part) = parts.next().await {
-            let part = part?.ok_or_else(|| history.unreadable(*step, Flaw::Missing))?;
-            buffer.extend_from_slice(&part);
-            history.downloaded.fetch_add(part.len() as u64, Ordering::Relaxed);
-            unread.start += part.len() as u64;
+        let read = |start| {
+            history.host.clone().read_ahead(history.key(*step), start..end.min(start + REQUEST_BYTES_MAX as u64))
+        };
+        self.pending = (unread.start..end).step_by(REQUEST_BYTES_MAX).map(read).collect();
+    }
+
+    async fn receive(&mut self) -> Result<(), Error> {
+        while let Some(reply) = self.pending.front_mut() {
+            let part = reply.await;
+            self.pending.pop_front();
+            let part = part?.ok_or_else(|| self.unreadable(Flaw::Missing))?;
+            self.buffer.extend_from_slice(&part);
+            self.history.downloaded.fetch_add(part.len() as u64, Ordering::Relaxed);
+            self.unread.start += part.len() as u64;
         }
         Ok(())
     }

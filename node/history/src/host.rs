@@ -2,11 +2,13 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_store::time::WallTime;
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,9 @@ pub struct Listed {
 
 /// The bytes of an object, in order.
 pub type Pieces<'a> = BoxStream<'a, Result<Bytes, Error>>;
+
+/// The reply to [`Host::read_ahead`].
+pub type PendingRead = BoxFuture<'static, Result<Option<Bytes>, Error>>;
 
 /// The place from which an interrupted upload continues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +87,9 @@ pub trait Host: Send + Sync {
 
     /// Reads a range of an object. `None` if the object is missing, or ends earlier.
     async fn read(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, Error>;
+
+    /// Begins a [`Host::read`], which proceeds while the caller does other work. Dropping the reply cancels it.
+    fn read_ahead(self: Arc<Self>, key: String, range: Range<u64>) -> PendingRead;
 
     /// Lists the objects in a directory whose keys sort after `after`, in any order.
     fn list<'a>(&'a self, folder: &'a str, after: &'a str) -> BoxStream<'a, Result<Listed, Error>>;

@@ -8,17 +8,18 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_node_history::Error;
-use cairn_node_history::host::{Bookmark, Host, Pieces, Resume};
+use cairn_node_history::host::{Bookmark, Host, PendingRead, Pieces, Resume};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use tokio::sync::oneshot;
 
 use super::{CALL_TIMEOUT, GlobalError};
-use crate::env::{Clock, Listed, ObjectError, Objects, PART_BYTES, Rng, Spawn, Tag};
+use crate::env::{Clock, Env, Listed, ObjectError, Objects, PART_BYTES, Rng, Spawn, Tag};
 
 /// Number of times that a head is sent if the store keeps damaging it.
 const REPLACE_ATTEMPTS: u32 = 3;
 
-/// The parts of an [`Env`](crate::env::Env) that a history needs. Reading one takes no data directory.
+/// The parts of an [`Env`] that a history needs. Reading one takes no data directory.
 pub struct HistoryHost {
     /// The store.
     pub objects: Arc<dyn Objects>,
@@ -42,6 +43,10 @@ impl From<ObjectError> for Error {
 }
 
 impl HistoryHost {
+    pub(crate) fn new(env: &Env, objects: Arc<dyn Objects>) -> Self {
+        Self { objects, clock: env.clock.clone(), rng: env.rng.clone(), spawn: env.spawn.clone() }
+    }
+
     async fn call<T>(&self, request: impl Future<Output = Result<T, ObjectError>>) -> Result<T, ObjectError> {
         self.call_with(PART_BYTES, request).await
     }
@@ -103,6 +108,18 @@ impl Host for HistoryHost {
             Err(ObjectError::Failed(_)) if is_short().await => Ok(None),
             read => Ok(Some(read?)),
         }
+    }
+
+    fn read_ahead(self: Arc<Self>, key: String, range: Range<u64>) -> PendingRead {
+        let (mut sender, reply) = oneshot::channel();
+        self.spawn.clone().task(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                read = self.read(&key, range) => drop(sender.send(read)),
+            }
+        }));
+        Box::pin(async { reply.await.unwrap_or_else(|_| Err(Error::Store("the request was cancelled".into()))) })
     }
 
     fn list<'a>(&'a self, folder: &'a str, after: &'a str) -> BoxStream<'a, Result<Listed, Error>> {

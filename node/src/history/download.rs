@@ -17,7 +17,7 @@ use cairn_store::meta::Command;
 use cairn_store::name::Name;
 use cairn_store::segment::{Epoch, Registration, Segment, Version, VersionRecord};
 use cairn_store::time::LogTime;
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 
 use super::{Histories, HistoryRole, explain};
 use crate::support::jobs::Meter;
@@ -157,13 +157,16 @@ async fn write(
     let (mut file, _room) = node.storage.create(copy, size, Allocation::Guessed).await.map_err(failed)?;
     let mut table = TableBuilder::new(size);
     let begun = node.env.clock.now();
-    while let Some(block) = next_block(node, &mut restore, begun).await.map_err(|error| explain(name, error))? {
+    let mut read = async || next_block(node, &mut restore, begun).await.map_err(|error| explain(name, error));
+    let mut next = read().await?;
+    while let Some(block) = next {
         meter.add(block.len() as u64);
         let append = move || {
             table.push(&block);
             file.append(&block).map(|()| (file, table))
         };
-        (file, table) = node.env.blocking(append).await.flatten().map_err(failed)?;
+        let appended = async { node.env.blocking(append).await.flatten().map_err(failed) };
+        ((file, table), next) = try_join(appended, read()).await?;
     }
     node.env.blocking(move || file.sync()).await.flatten().map_err(failed)?;
     table.finish().ok_or_else(|| Error::new(Code::Corrupt, format!("the history of {name} lacks blocks")))

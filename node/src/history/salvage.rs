@@ -16,7 +16,6 @@ use cairn_store::time::WallTime;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{Histories, explain};
-use crate::env::Env;
 use crate::global::history::HistoryHost;
 use crate::global::salvage::{count_skipped, wrong_key};
 
@@ -35,8 +34,7 @@ pub(crate) struct Heads<'a> {
 
 impl<'a> Heads<'a> {
     pub(crate) async fn read(node: &'a Histories) -> Result<Self, Error> {
-        let Env { clock, rng, spawn, .. } = node.env.clone();
-        let host = HistoryHost { objects: node.setup.objects.clone(), clock, rng, spawn };
+        let host = HistoryHost::new(&node.env, node.setup.objects.clone());
         let names = History::names(&host).await;
         let names = names.map_err(|error| Error::unavailable(format!("global storage: {error}")))?;
         let read = |name: Name| async move { (node.history(&name).head().await, name) };

@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::Error;
 use crate::format::step::Step;
-use crate::host::{Bookmark, Host, Listed, Pieces, Resume, Tag};
+use crate::host::{Bookmark, Host, Listed, PendingRead, Pieces, Resume, Tag};
 
 const PAGE_ENTRIES: usize = 7;
 
@@ -201,6 +201,10 @@ impl Host for Memory {
         let part =
             |(bytes, _): &(Bytes, _)| Some(bytes.slice_ref(bytes.get(range.start as usize..range.end as usize)?));
         Ok(self.shelf().objects.get(key).and_then(part))
+    }
+
+    fn read_ahead(self: Arc<Self>, key: String, range: Range<u64>) -> PendingRead {
+        Box::pin(async move { self.read(&key, range).await })
     }
 
     fn list<'a>(&'a self, folder: &'a str, after: &'a str) -> BoxStream<'a, Result<Listed, Error>> {

@@ -84,8 +84,7 @@ async fn take(core: &Arc<Core>, objects: &dyn Objects) -> Result<(), GlobalError
 
 /// Compresses and seals a backup in memory, and uploads it.
 async fn send_sealed(env: &Env, setup: &HistorySetup, key: &str, backup: Backup) -> Result<(), GlobalError> {
-    let Env { clock, rng, spawn, .. } = env.clone();
-    let host = HistoryHost { objects: setup.objects.clone(), clock, rng, spawn };
+    let host = HistoryHost::new(env, setup.objects.clone());
     let (secrets, sealed_as, salt) = (setup.secrets.clone(), key.to_owned(), host.random());
     let records = backup.records().map(|record| record.map_err(std::io::Error::other));
     let sealed = env.blocking(move || document::seal(&secrets, &sealed_as, salt, records)).await;
