@@ -1,5 +1,6 @@
 //! The requests about histories in global storage, and their part in claims, renewals and removals.
 
+mod retry;
 mod take;
 
 use std::sync::Arc;
@@ -9,8 +10,7 @@ use cairn_client_protocol::api::history::{
     CheckStore, HistoryStatus, LastAlias, PurgeHistory, ReadHistory, ReleaseHistory, RemoveIfUploaded, Resolved,
     SetAlias, StoreTraits, TakeHistory, Taking,
 };
-use cairn_client_protocol::api::{Code, Error, Progress, WAIT_MAX};
-use cairn_client_protocol::backoff::Backoff;
+use cairn_client_protocol::api::{Code, Error, Progress};
 use cairn_node_history::Admission;
 use cairn_store::archive::history::CursorState;
 use cairn_store::meta::{Command, Scope};
@@ -18,16 +18,14 @@ use cairn_store::name::Name;
 use cairn_store::plan::archive::lag::unarchived_for;
 use cairn_store::segment::{Epoch, Segment};
 use futures::FutureExt;
-use futures::future::BoxFuture;
 
 use super::Service;
 use super::errors::{answer, no_such_name};
-use crate::env::Env;
 use crate::history::{Histories, HistoryRole, Wanted, download, no_history};
 use crate::support::jobs::Meter;
+use retry::retry;
+pub(super) use retry::retry_upload;
 use take::Take;
-
-const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
 
 impl Service {
     pub(super) async fn take_history(&self, request: TakeHistory) -> Result<Progress<Taking>, Error> {
@@ -89,7 +87,7 @@ impl Service {
                 true => uploader.flush().boxed(),
                 false => uploader.release(request.is_urgent).boxed(),
             };
-            retry(&env, request.wait, &work).await
+            retry_upload(&env, request.wait, &uploader, &work).await
         };
         let jobs = &self.core.requests.history_transfers;
         match jobs.run(&self.core.env, request.request, request.name.to_string(), begin).await? {
@@ -203,7 +201,7 @@ impl Service {
     pub(super) async fn mirror(&self, name: &Name, wait: Duration) -> Result<(), Error> {
         let Some(histories) = self.core.histories.as_ref().filter(|it| it.setup.is_mirrored()) else { return Ok(()) };
         let uploader = histories.uploader(&*self.segment(name)?);
-        retry(&self.core.env, wait, &|| uploader.flush().boxed()).await.map_err(Error::unknown)
+        retry_upload(&self.core.env, wait, &uploader, &|| uploader.flush().boxed()).await.map_err(Error::unknown)
     }
 
     /// Ends the history of a name that was just removed. Only a mirrored node waits for its store.
@@ -228,24 +226,5 @@ impl Service {
 
     fn segment(&self, name: &Name) -> Result<Arc<Segment>, Error> {
         self.core.now().state.by_name(name).cloned().ok_or_else(|| no_such_name(name))
-    }
-}
-
-/// Repeats work until `wait` has passed since its first failure. The error is final, so that the client does not retry too.
-pub(super) async fn retry<'a, T>(
-    env: &Env,
-    wait: Duration,
-    work: &(dyn Fn() -> BoxFuture<'a, Result<T, Error>> + Sync),
-) -> Result<T, Error> {
-    let mut backoff = RETRY_BACKOFF;
-    let mut deadline = None;
-    loop {
-        let result = work().await;
-        let now = env.clock.now();
-        match result {
-            Err(error) if error.retryable && now < *deadline.get_or_insert(now + wait.min(WAIT_MAX)) => {}
-            result => return result.map_err(|error| Error { retryable: false, ..error }),
-        }
-        env.clock.sleep(backoff.next_delay()).await;
     }
 }

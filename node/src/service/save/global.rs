@@ -18,7 +18,7 @@ use crate::core::Core;
 use crate::global::GlobalError;
 use crate::global::upload::deposit;
 use crate::raft::rpc::{RemoteTask, Report};
-use crate::service::history::retry;
+use crate::service::history::retry_upload;
 use crate::transfer::archive::archive;
 
 impl Save {
@@ -88,7 +88,7 @@ impl Save {
                 let flush = || uploader.flush().boxed();
                 tokio::select! {
                     biased;
-                    flushed = retry(&core.env, request.wait, &flush) => flushed,
+                    flushed = retry_upload(&core.env, request.wait, &uploader, &flush) => flushed,
                     never = meter.while_queued(&core.env, uploader.show_in(meter)) => never,
                 }
             }

@@ -1,4 +1,4 @@
-//! PostgreSQL loses its only machine behind a line of 2 Mbit/s that drops every minute. The agents have default flags.
+//! A line of 2 Mbit/s that drops every minute. All commands have default flags.
 
 use std::fs;
 use std::time::Duration;
@@ -47,8 +47,7 @@ fn postgres_continues_from_a_bucket_behind_a_line_that_drops() {
 
     let first = machine("first");
     Postgres.prepare(&first);
-    let mut photos = vec![0; PHOTOS_BYTES];
-    blake3::Hasher::new().finalize_xof().fill(&mut photos);
+    let photos = photos();
     fs::write(first.state().join("photos"), &photos).unwrap();
     account.inspect(|account| account.give(&first.state().join("photos")));
     let (mut first, _) = start(first);
@@ -69,6 +68,23 @@ fn postgres_continues_from_a_bucket_behind_a_line_that_drops() {
     next.agent.signal(Signal::TERM);
     next.agent.end().expect(0);
     bucket.cairn("global verify URL").expect(0);
+}
+
+#[test]
+fn save_finishes_behind_a_line_that_drops() {
+    let Some(server) = Seaweed::start() else { return };
+    let bucket = Bucket::at(server.url(), server.env());
+    let line = Line::before(&bucket.url, RATE, DROPS);
+    fs::write(bucket.dir().join("photos"), photos()).unwrap();
+    let saved = bucket.command(&format!("save {NAME} photos --to {}", line.url())).output().unwrap();
+    assert!(saved.status.success() && line.drops() >= 2, "{saved:?}");
+    assert!(bucket.cairn(&format!("load {NAME} --from URL --out -")).expect(0).stdout == photos());
+}
+
+fn photos() -> Vec<u8> {
+    let mut photos = vec![0; PHOTOS_BYTES];
+    blake3::Hasher::new().finalize_xof().fill(&mut photos);
+    photos
 }
 
 #[track_caller]
