@@ -31,6 +31,9 @@ pub(crate) struct Rules {
 pub(crate) struct Delivered {
     pub(crate) segment: SegmentId,
     pub(crate) pins: BTreeSet<Version>,
+    /// The pins that the head may or may not have. They are recorded before each write of the head that changes them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) pending: BTreeSet<Version>,
 }
 
 impl Rules {

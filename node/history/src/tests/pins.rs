@@ -106,6 +106,46 @@ fn delivery_changes_only_the_pins_that_the_segment_has_changed() {
 }
 
 #[test]
+fn delivery_corrects_one_that_has_failed_at_any_request() {
+    let interrupt = |machine: &Machine, requests: usize, own: &[u64]| {
+        machine.store.shelf().requests_left = Some(requests);
+        let own = || Some(own.iter().copied().map(Version).collect());
+        let has_failed = block_on(machine.writer.deliver_pins(own)).is_err();
+        machine.store.shelf().requests_left = None;
+        has_failed
+    };
+    let choices: [&[u64]; 2] = [&[], &[1]];
+    for (before, attempted) in [(choices[0], choices[1]), (choices[1], choices[0])] {
+        for (after, restarts) in choices.into_iter().flat_map(|after| [(after, false), (after, true)]) {
+            for requests in 0.. {
+                let mut machine = Machine::new(8, Retention::default());
+                deliver(&machine, before);
+                if !interrupt(&machine, requests, attempted) {
+                    break;
+                }
+                if restarts {
+                    machine.restart(&[1]);
+                }
+                deliver(&machine, after);
+                block_on(machine.writer.confirm()).unwrap();
+                assert_eq!(pins(&machine), after, "{before:?}, {requests} requests of {attempted:?}, {restarts}");
+            }
+        }
+    }
+}
+
+#[test]
+fn pin_that_has_ended_during_its_upload_is_ended_in_the_head() {
+    let machine = Machine::new(8, EVERY_THIRD);
+    save_bases(&machine, [3]);
+    assert_eq!(deliver(&machine, &[2]), [Version(2)].into());
+    deliver(&machine, &[]);
+    assert!(block_on(machine.writer.pin_earlier(Version(2), Some(&snapshot(Version(2), 2, b"skipped")))).unwrap());
+    deliver(&machine, &[]);
+    assert!(pins(&machine).is_empty());
+}
+
+#[test]
 fn skipped_version_is_uploaded_for_its_pin_and_a_repair_keeps_the_later_ones() {
     let mut machine = Machine::new(8, EVERY_THIRD);
     save_bases(&machine, [3, 6]);

@@ -38,11 +38,10 @@ impl Writer {
         let mut guard = self.rules.lock().await;
         let known = self.know_rules(&mut guard).await?;
         let Some(own) = own() else { return Ok(BTreeSet::new()) };
-        let segment = self.tenure.lock().await.head.terms.segment;
-        let before = known.delivered.as_ref().filter(|it| it.segment == segment).map(|it| it.pins.clone());
-        let before = before.unwrap_or_default();
-        let ended = &before - &own;
-        let new = &own - &before;
+        let Delivered { segment, pins, pending } = self.delivered(known).await;
+        let ended = &(&pins | &pending) - &own;
+        let new = &own - &pins;
+        let mut delivered = &pins & &own;
         let is_ready = |head: &Head, version: &Version| {
             head.pins.contains(version) || self.chain().path().iter().any(|step| step.to == *version)
         };
@@ -50,16 +49,9 @@ impl Writer {
             let head = &self.tenure.lock().await.head;
             new.iter().any(|version| is_ready(head, version))
         };
-        let mut delivered = &before & &own;
-        if !ended.is_empty() {
-            // If this record outlasted a pin, the next writer would take the same pin for delivered when it is set again.
-            let rest = Some(Delivered { segment, pins: delivered.clone() });
-            known.saved = None;
-            self.history.save_rules(Some((self.number, &rest))).await?;
-            known.delivered = rest;
-        }
         let mut is_full = false;
         if has_ready || !ended.is_empty() {
+            self.announce(known, Delivered { segment, pins: delivered.clone(), pending: &ended | &new }).await?;
             let change = |head: &mut Head| {
                 ended.iter().for_each(|version| head.unpin(*version));
                 for version in &new {
@@ -71,7 +63,7 @@ impl Writer {
             let head = self.write_pins(change).await?;
             delivered.extend(&new & &head.user_pins());
             is_full = new.iter().any(|version| !has_room(&head, *version));
-            known.delivered = Some(Delivered { segment, pins: delivered.clone() });
+            known.delivered = Some(Delivered { segment, pins: delivered.clone(), pending: [].into() });
         }
         self.save_changed_rules(known).await?;
         // An upload must not fail for a pin that has no room, so that is left to the upkeep.
@@ -100,8 +92,13 @@ impl Writer {
             let Some(snapshot) = snapshot else { return Ok(false) };
             self.add_earlier_base(&head, &listing, snapshot).await?;
         }
+        let mut guard = self.rules.lock().await;
+        let known = self.know_rules(&mut guard).await?;
+        let mut delivered = self.delivered(known).await;
+        delivered.pending.insert(version);
+        self.announce(known, delivered).await?;
         self.write_pins(|head| head.pin(version)).await?;
-        if self.drafts.version(Lane::Pin) == Some(version) {
+        if self.drafts.version(Lane::Pin).is_none_or(|begun| begun == version) {
             self.forget(Lane::Pin).await;
         }
         Ok(true)
@@ -138,6 +135,22 @@ impl Writer {
         }
         let delivered = self.history.usable_rules().await?.and_then(|rules| rules.delivered);
         Ok(known.insert(KnownRules { delivered, saved: None }))
+    }
+
+    /// Returns the record of this writer's segment.
+    async fn delivered(&self, known: &KnownRules) -> Delivered {
+        let segment = self.tenure.lock().await.head.terms.segment;
+        let own = known.delivered.clone().filter(|it| it.segment == segment);
+        own.unwrap_or(Delivered { segment, pins: [].into(), pending: [].into() })
+    }
+
+    /// Stores the pending pins, so that any later delivery corrects a write of the head whose outcome is unknown.
+    async fn announce(&self, known: &mut KnownRules, delivered: Delivered) -> Result<(), Error> {
+        let delivered = Some(delivered);
+        known.saved = None;
+        self.history.save_rules(Some((self.number, &delivered))).await?;
+        known.delivered = delivered;
+        Ok(())
     }
 
     async fn save_changed_rules(&self, known: &mut KnownRules) -> Result<(), Error> {

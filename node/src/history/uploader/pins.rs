@@ -39,12 +39,13 @@ impl Uploader {
         let Some(writer) = self.current_writer() else { return Ok(()) };
         let pin_all = async {
             let mut result = Ok(());
-            let versions = self.deliver_pins(&writer).await?;
+            let mut versions = self.deliver_pins(&writer).await?;
             let drafts = self.drafts().await;
-            if drafts.version(Lane::Pin).is_some_and(|begun| !versions.contains(&begun)) {
+            let begun = drafts.version(Lane::Pin).and_then(|begun| versions.take(&begun));
+            if begun.is_none() {
                 writer.discard(Lane::Pin).await;
             }
-            for version in versions {
+            for version in begun.into_iter().chain(versions) {
                 // Another upload would replace the unfinished one.
                 if drafts.version(Lane::Pin).is_none_or(|begun| begun == version) {
                     result = result.and(self.pin_one(&writer, version).await);
@@ -59,6 +60,9 @@ impl Uploader {
         let state = self.node.cluster.now().state;
         let source = Source::open(&self.node, &state, self.segment_in(&state)?, version).await;
         let snapshot = source.as_ref().ok().map(Source::snapshot);
+        if snapshot.is_none() {
+            writer.discard(Lane::Pin).await;
+        }
         let is_pinned = self.check(writer.pin_earlier(version, snapshot.as_ref()).await)?;
         match source {
             Err(why) if !is_pinned => Err(Error::unavailable(format!(
