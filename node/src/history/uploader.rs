@@ -2,6 +2,7 @@
 //!
 //! The uploader takes the head when it first needs it. After any sign of another writer, it reads the tip and decides again.
 
+mod ancestor;
 mod pins;
 mod safety;
 mod unfinished;
@@ -128,7 +129,8 @@ impl Uploader {
     /// Uploads the newest version.
     pub(super) async fn upload(&self) -> Result<(), Error> {
         let _uploading = self.uploading.lock().await;
-        self.report(Duty::Upload, self.append_newest().await)
+        let upload = async { if self.leave_to_ancestor().await? { Ok(()) } else { self.append_newest().await } };
+        self.report(Duty::Upload, upload.await)
     }
 
     /// Acknowledges the uploads, and renews the head's lease.
@@ -215,7 +217,9 @@ impl Uploader {
         let Some(writer) = self.current_writer() else { return };
         let shorten = async {
             for source in self.sources(Lane::Shorten).await {
-                self.while_kept(Lane::Shorten, &source, 0, writer.shorten(&source.snapshot())).await?;
+                let snapshot = source.snapshot();
+                let bytes = writer.span_bytes(&snapshot);
+                self.while_kept(Lane::Shorten, &source, bytes, writer.shorten(&snapshot)).await?;
             }
             Ok(())
         };

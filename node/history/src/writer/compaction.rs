@@ -11,6 +11,7 @@ use crate::drafts::Lane;
 use crate::error::Error;
 use crate::format::preface::Preface;
 use crate::format::step::{Step, end_of};
+use crate::plan::DueSpan;
 
 impl Writer {
     /// Writes the base or the span that is due at an uploaded version. All data comes from the snapshot.
@@ -42,12 +43,16 @@ impl Writer {
         self.add_base(Lane::Rebase, snapshot).await
     }
 
+    /// Returns the size of the objects that [`Writer::shorten`] would replace, in bytes. The span is hardly larger.
+    pub fn span_bytes(&self, snapshot: &Snapshot) -> u64 {
+        let due = self.due_span(snapshot);
+        due.map_or(0, |(span, path)| path.iter().rev().take(span.steps).map(|step| step.size).sum())
+    }
+
     /// Writes a span to an uploaded version, if that is due. Gives up an unfinished span to any other version.
     pub async fn shorten(&self, snapshot: &Snapshot) -> Result<(), Error> {
         let _shortening = self.shortening.lock().await;
-        let unfinished = self.drafts.version(Lane::Rebase);
-        let due = self.chain().due_span(&snapshot.manifest, unfinished);
-        let Some((span, path)) = due else {
+        let Some((span, path)) = self.due_span(snapshot) else {
             self.discard(Lane::Shorten).await;
             return Ok(());
         };
@@ -63,6 +68,11 @@ impl Writer {
                     .await
             }
         }
+    }
+
+    fn due_span(&self, snapshot: &Snapshot) -> Option<(DueSpan, Vec<Step>)> {
+        let unfinished = self.drafts.version(Lane::Rebase);
+        self.chain().due_span(&snapshot.manifest, unfinished)
     }
 
     /// Describes the patch that has the effect of consecutive steps.
