@@ -121,8 +121,7 @@ fn findings(state: &State, after: Duration, lookups: &Lookups) -> (Vec<Finding>,
     let mut archived = Finding::new("under-replicated, and only global storage has a good copy");
     // Another node may have found the history damaged.
     let mut listed = Finding::new("under-replicated, and only a history has a copy, which is not verified");
-    let mut unknown =
-        Finding::new("under-replicated, and this node cannot tell yet whether a history has a good copy");
+    let mut unknown = Finding::new("under-replicated, and this node has not read the history yet");
     let mut lacking = Finding::new("under-replicated");
     let mut offline = Finding::new("no live copy, because every holder is down");
     let mut corrupt = Finding::new("corrupt");
