@@ -201,6 +201,7 @@ impl Node {
         core.env.spawn(watch_raft(core.clone(), settings.raft.log_span_bytes));
         background::start(&core);
         if let Some(histories) = core.histories.clone().filter(|_| core.limits.layout.has_histories()) {
+            core.env.spawn(histories.clone().collect_drafts());
             core.env.spawn(histories.follow_pins(core.limits.archive));
         }
         let RaftTimes { heartbeat, election_max, .. } = settings.raft;

@@ -8,17 +8,20 @@
 //!   next writer adds it to the head once it is complete. It may do so only if every take since was this machine's own,
 //!   because another writer may be deleting it, or may have given its number to other bytes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cairn_store::archive::manifest::Manifest;
 use cairn_store::digest::Digest;
+use cairn_store::name::Name;
 use cairn_store::segment::Version;
 use futures::future::BoxFuture;
 use futures::lock::Mutex as AsyncMutex;
 use serde::{Deserialize, Serialize};
 
 use crate::format::step::Step;
+use crate::history::History;
 use crate::host::Bookmark;
 
 /// The purpose of a draft. A history has at most one of each.
@@ -63,6 +66,14 @@ impl DraftRecord {
     pub fn is_empty(&self) -> bool {
         self.drafts.is_empty()
     }
+
+    /// Deletes the finished parts of all drafts. `history` returns the history of a name.
+    pub async fn abandon(self, history: impl Fn(&Name) -> History) {
+        for draft in self.drafts.into_values() {
+            let history = history(&draft.manifest.name);
+            draft.delete_parts(&history).await;
+        }
+    }
 }
 
 /// The progress of an upload, in bytes before compression.
@@ -100,11 +111,12 @@ impl Drafts {
         lock(&self.record).drafts.get(&lane).map(|draft| draft.step.to)
     }
 
-    /// Returns the version of which the store has the most bytes.
-    pub fn furthest(&self) -> Option<Version> {
+    /// Returns the drafts' versions, beginning with that of which the store has the most bytes.
+    pub fn furthest_first(&self) -> Vec<Version> {
         let record = lock(&self.record);
-        let sent = |draft: &&Draft| draft.bookmark.as_ref().map(|bookmark| bookmark.piece);
-        record.drafts.values().max_by_key(sent).map(|draft| draft.step.to)
+        let mut drafts = Vec::from_iter(record.drafts.values());
+        drafts.sort_by_key(|draft| Reverse(draft.bookmark.as_ref().map(|bookmark| bookmark.piece)));
+        drafts.into_iter().map(|draft| draft.step.to).collect()
     }
 
     /// Returns the progress of a running or interrupted upload.

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::executor::block_on;
 
 use super::machine::{Machine, history, noise, snapshot};
-use crate::{Choice, DraftRecord, Drafts, Error, Lane, Parent, Restore, Snapshot, Writer};
+use crate::{Choice, DraftRecord, Drafts, Error, Lane, Parent, Restore, Snapshot, Writer, repair_head};
 
 const MIB: usize = 1 << 20;
 
@@ -159,6 +159,30 @@ fn base_that_cannot_continue_gives_way_to_one_of_the_newest_version() {
     it.restart(&[3, 2, 1]);
     assert_eq!(it.sent(None, || block_on(it.machine.writer.rebase(&based))), 0);
     assert_eq!(it.drafts.version(Lane::Rebase), None);
+}
+
+#[test]
+fn repair_keeps_a_version_that_is_completed_after_a_take_with_a_base_due() {
+    let mut it = Resuming::new(MIB);
+    it.restart(&[2, 1]);
+    let next = it.grow();
+    it.sent(Some(3), || it.append(&next));
+    it.restart(&[2, 1]);
+    it.machine.compact();
+    it.append(&next).unwrap();
+    it.machine.store.shelf().objects.remove(&it.machine.history.key("head"));
+    block_on(repair_head(&it.machine.history)).unwrap();
+    it.machine.assert_restorable();
+}
+
+#[test]
+fn abandoned_record_leaves_no_parts() {
+    let mut it = Resuming::new(MIB);
+    let next = it.grow();
+    assert_eq!(it.sent(Some(3), || it.append(&next)), 2);
+    let record: DraftRecord = serde_json::from_slice(&it.disk.lock().unwrap()).unwrap();
+    block_on(record.abandon(|_| it.machine.history.clone()));
+    assert!(it.machine.store.shelf().unfinished.is_empty());
 }
 
 #[test]

@@ -38,6 +38,13 @@ impl Writer {
             self.discard(lane).await;
             return Ok(());
         }
+        // The same holds for a new compaction, while a later version is to be completed under an earlier writer's number.
+        if lane != Lane::Append
+            && self.drafts.version(lane) != Some(step.to)
+            && self.drafts.get(Lane::Append).is_some_and(|draft| draft.step.writer < self.number)
+        {
+            return Ok(());
+        }
         let (step, preface) = self.upload(lane, snapshot, step, preface).await?;
         self.chain().insert(step, preface);
         // The object may be dead until the head has it. If this writer was replaced, its successor completes the draft.

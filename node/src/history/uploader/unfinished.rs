@@ -9,7 +9,7 @@ use cairn_client_protocol::api::history::Uploading;
 use cairn_node_history::{Drafts, Lane, Sending};
 use cairn_store::level::Level;
 use cairn_store::meta::{Command, State};
-use cairn_store::segment::Segment;
+use cairn_store::segment::{Segment, Version};
 
 use super::Uploader;
 use crate::env::PART_BYTES;
@@ -87,7 +87,10 @@ impl Uploader {
         if node.global.has_objects() || node.cluster.links.level() < Level::RESUMED_UPLOADS {
             return;
         }
-        let wanted = self.drafts().await.furthest().or_else(|| self.status().large.values().next().copied());
+        let begun = self.drafts().await.furthest_first();
+        let state = node.cluster.now().state;
+        let is_at_risk = |version: &Version| state.version(*segment, *version).is_some_and(|record| !record.pinned);
+        let wanted = begun.into_iter().chain(self.status().large.values().copied()).find(is_at_risk);
         let before = std::mem::replace(&mut self.status().recorded, wanted);
         let command = match wanted {
             Some(version) => {

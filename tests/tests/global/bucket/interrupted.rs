@@ -4,7 +4,7 @@ use std::fs;
 
 use cairn_tests::agent::Agent;
 use cairn_tests::bucket::Bucket;
-use cairn_tests::store::S3;
+use cairn_tests::store::{S3, Tiered};
 use cairn_tests::wait::until;
 use serde_json::json;
 
@@ -18,6 +18,13 @@ fn start(bucket: &Bucket) -> Agent {
     Agent::start(run)
 }
 
+/// Returns bytes that do not compress.
+fn photos(mebibytes: usize) -> Vec<u8> {
+    let mut bytes = vec![0; mebibytes << 20];
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+    bytes
+}
+
 fn until_saved(agent: &mut Agent, count: usize) {
     for _ in 0..count {
         agent.until("saved");
@@ -28,8 +35,7 @@ fn until_saved(agent: &mut Agent, count: usize) {
 fn first_upload_continues_after_an_outage_and_a_crash_without_its_finished_parts() {
     let server = S3::start();
     let bucket = Bucket::at(server.url(), server.env());
-    let mut photos = vec![0; 20 << 20];
-    blake3::Hasher::new().finalize_xof().fill(&mut photos);
+    let photos = photos(20);
     fs::write(bucket.folder("a/data").join("photos"), &photos).unwrap();
     let refuse_part =
         |number: u32| server.faults(json!({"status": 403, "key_contains": format!("partNumber={number}")}));
@@ -60,11 +66,27 @@ fn first_upload_continues_after_an_outage_and_a_crash_without_its_finished_parts
 }
 
 #[test]
+fn parts_of_a_removed_name_are_deleted() {
+    let server = S3::start();
+    let bucket = Bucket::at(server.url(), server.env());
+    let key = bucket.key_file();
+    let settings = [("global.layout", "history"), ("global.key", key.to_str().unwrap())];
+    let cluster =
+        Tiered { nodes: 1, storage: 0, settings: &settings, env: &server.env(), ..Tiered::at(&server.url()) }.start();
+    let file = bucket.dir().join("photos");
+    fs::write(&file, photos(9)).unwrap();
+    server.faults(json!({"status": 403, "key_contains": "partNumber=2"}));
+    cluster.cairn("n1", ["save", "app", file.to_str().unwrap(), "--replicas", "0"]).expect(0);
+    until("the store has a part", || (server.parts() > 0).then_some(()));
+    cluster.cairn("n1", ["rm", "app", "--yes"]).expect(0);
+    until("the store has no part", || (server.parts() == 0).then_some(()));
+}
+
+#[test]
 fn upload_that_the_store_has_discarded_starts_over() {
     let server = S3::start();
     let bucket = Bucket::at(server.url(), server.env());
-    let mut photos = vec![0; 9 << 20];
-    blake3::Hasher::new().finalize_xof().fill(&mut photos);
+    let photos = photos(9);
     fs::write(bucket.dir().join("photos"), &photos).unwrap();
     server.faults(json!({"status": 404, "code": "NoSuchUpload", "key_contains": "partNumber=2", "first": 1}));
     bucket.cairn("save app photos --to URL").expect(0);
