@@ -77,8 +77,10 @@ impl DraftRecord {
 }
 
 /// The progress of an upload, in bytes before compression.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sending {
+    /// The key of the object.
+    pub key: String,
     /// The version.
     pub version: Version,
     /// The bytes that the store has.
@@ -121,7 +123,7 @@ impl Drafts {
 
     /// Returns the progress of a running or interrupted upload.
     pub fn sending(&self, lane: Lane) -> Option<Sending> {
-        lock(&self.sending).get(&lane).copied()
+        lock(&self.sending).get(&lane).cloned()
     }
 
     pub(crate) fn show(&self, lane: Lane, progress: Option<Sending>) {

@@ -35,6 +35,12 @@ pub trait Objects: Send + Sync {
         Duration::MAX
     }
 
+    /// Returns the bytes that the running requests for an object have sent, if the store can observe that. The last
+    /// component of the key must be unique, and must need no escapes in a URL.
+    fn in_flight(&self, _key: &str) -> u64 {
+        0
+    }
+
     /// Returns the facts that the store's options and its replies have shown.
     fn observed(&self) -> Observed {
         Observed::default()

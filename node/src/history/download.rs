@@ -184,7 +184,11 @@ pub(super) async fn next_block(
     let mut backoff = BLOCK_BACKOFF;
     loop {
         match restore.next_block().await {
-            Err(Failed::Store(_) | Failed::Denied(_)) if waited < retry_for => {
+            Err(error @ (Failed::Store(_) | Failed::Denied(_))) if waited < retry_for => {
+                if waited.is_zero() {
+                    // An embedded node shows only errors.
+                    tracing::error!(name = %restore.manifest().name, %error, "a download is interrupted; retrying");
+                }
                 let delay = backoff.next_delay();
                 waited += delay;
                 clock.sleep(delay).await;

@@ -123,7 +123,9 @@ impl Recorder<'_> {
     /// Shows that the store has the frames before this one, of which the first has no data.
     fn show(&self, frame: u64) {
         let done = (frame.saturating_sub(1) * FRAME_BYTES as u64).min(self.total);
-        self.writer.drafts.show(self.lane, Some(Sending { version: self.draft.step.to, done, total: self.total }));
+        let step = self.draft.step;
+        let sending = Sending { key: self.writer.history.key(step), version: step.to, done, total: self.total };
+        self.writer.drafts.show(self.lane, Some(sending));
     }
 }
 

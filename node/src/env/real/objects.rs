@@ -135,6 +135,10 @@ impl Objects for StoredObjects {
         self.line.idle_for()
     }
 
+    fn in_flight(&self, key: &str) -> u64 {
+        self.line.in_flight(key.rsplit('/').next().unwrap_or(key))
+    }
+
     fn observed(&self) -> Observed {
         match &self.backend {
             Backend::Bucket(bucket) => bucket.observed(),

@@ -27,10 +27,18 @@ impl Uploader {
     /// Returns the progress of the upload of a new version, or else of a base.
     pub(crate) fn uploading(&self) -> Option<Uploading> {
         let shown = |lane| {
-            let Sending { version, done, total } = self.drafts.get()?.sending(lane)?;
+            let Sending { key, version, done, total } = self.drafts.get()?.sending(lane)?;
+            // A part takes minutes on a slow line.
+            let done = total.min(done + self.node.setup.objects.in_flight(&key));
             Some(Uploading { version, done, total, is_compaction: lane != Lane::Append })
         };
         [Lane::Append, Lane::Rebase, Lane::Pin].into_iter().find_map(shown)
+    }
+
+    /// Returns the version that is being uploaded, and its bytes in finished parts. `None` before the first part.
+    pub(crate) fn position(&self) -> Option<(Version, u64)> {
+        let Sending { version, done, .. } = self.drafts.get()?.sending(Lane::Append)?;
+        (done > 0).then_some((version, done))
     }
 
     /// Adds the progress of each upload of a new version to a request's meter.

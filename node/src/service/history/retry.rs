@@ -25,9 +25,7 @@ pub(in crate::service) async fn retry_upload(
     uploader: &Uploader,
     work: Work<'_, '_, ()>,
 ) -> Result<(), Error> {
-    let position =
-        || uploader.uploading().filter(|it| it.done > 0 && !it.is_compaction).map(|it| (it.version, it.done));
-    retry_while_advancing(&*env.clock, wait, position, work).await
+    retry_while_advancing(&*env.clock, wait, || uploader.position(), work).await
 }
 
 /// Only a position beyond all earlier ones counts, so an upload that keeps starting over ends too.
@@ -69,14 +67,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn upload_outlasts_any_number_of_drops_only_while_it_advances() {
         for (is_resumed, expected) in [(true, 10), (false, 2)] {
+            let clock = SystemClock::default();
             let attempts = AtomicU64::new(0);
             let upload = async || {
-                tokio::time::sleep(Duration::from_secs(60)).await;
+                clock.sleep(Duration::from_secs(60)).await;
                 if attempts.fetch_add(1, Ordering::Relaxed) < 9 { Err(Error::unavailable("dropped")) } else { Ok(()) }
             };
             let position = || Some(if is_resumed { attempts.load(Ordering::Relaxed) } else { 1 });
             let wait = Duration::from_secs(30);
-            let result = retry_while_advancing(&SystemClock::default(), wait, position, &|| upload().boxed()).await;
+            let result = retry_while_advancing(&clock, wait, position, &|| upload().boxed()).await;
             assert_eq!((result.is_ok(), attempts.into_inner()), (is_resumed, expected));
         }
     }

@@ -4,6 +4,7 @@
 //! hides the progress of a body. This client takes the same options, and sends each body in pieces over a [`Line`].
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Certificate, ClientBuilder, NoProxy, Proxy};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::line::Line;
+use super::line::{Line, Sender};
 use super::options::Builder;
 
 /// The kernel accepts megabytes before it has sent them. They are assumed to move at this rate, in bytes per second.
@@ -76,11 +77,11 @@ impl Service {
         &self,
         body: HttpRequestBody,
         moving_until: Arc<Mutex<Instant>>,
+        sender: Option<Arc<Sender>>,
     ) -> impl Stream<Item = Result<Bytes, HttpError>> + use<> {
         let line = self.line.clone();
-        let is_transfer = body.content_length() >= TRANSFER_BYTES;
         stream::try_unfold((body, Bytes::new()), move |(mut body, mut rest)| {
-            let (line, moving_until) = (line.clone(), moving_until.clone());
+            let (line, moving_until, sender) = (line.clone(), moving_until.clone(), sender.clone());
             async move {
                 while rest.is_empty() {
                     let Some(frame) = body.frame().await else { return Ok(None) };
@@ -94,7 +95,8 @@ impl Service {
                     *end = buffered.min(start + BUFFERED_MAX);
                     *end
                 };
-                if is_transfer {
+                if let Some(sender) = sender {
+                    sender.sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
                     line.move_until(end);
                 }
                 if start > Instant::now() {
@@ -126,10 +128,12 @@ impl Service {
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let moving_until = Arc::new(Mutex::new(Instant::now()));
-        let _sending = (request.body().content_length() >= TRANSFER_BYTES).then(|| self.line.sending());
+        let is_transfer = request.body().content_length() >= TRANSFER_BYTES;
+        let sending = is_transfer.then(|| self.line.sending(request.uri().path()));
+        let sender = sending.as_ref().map(|sending| sending.sender.clone());
         let request = request.map(|body| match body.as_bytes() {
             Some(bytes) => reqwest::Body::from(bytes.clone()),
-            None => reqwest::Body::wrap_stream(self.pieces(body, moving_until.clone())),
+            None => reqwest::Body::wrap_stream(self.pieces(body, moving_until.clone(), sender)),
         });
         let mut reply = std::pin::pin!(self.client.execute(request.try_into().map_err(classify)?));
         let deadline = || *moving_until.lock().unwrap_or_else(PoisonError::into_inner) + self.stall_max;
@@ -213,6 +217,7 @@ impl Settings<'_> {
 
     fn duration(&self, key: Key) -> Result<Option<Duration>, Failure> {
         self.parsed(key, humantime::parse_duration)
+            .map_err(|why| format!("{why}: write a duration such as 30s").into())
     }
 
     /// Accepts the same spellings as `object_store`.
@@ -262,13 +267,15 @@ mod tests {
         let line = Arc::<Line>::default();
         line.limit_rate(rate);
         let options = ClientOptions::new().with_allow_http(true).with_timeout(STALL_MAX);
-        let client = Connector(line).connect(&options).unwrap();
+        let client = Connector(line.clone()).connect(&options).unwrap();
         let request = hyper::Request::put(format!("http://{}/key", listener.local_addr().unwrap()))
             .header("content-length", bytes)
             .body(PutPayload::from([vec![0; bytes - 1], vec![0xff]].concat()).into());
         let server = async {
             let (mut socket, _) = listener.accept().await.unwrap();
             while socket.read_u8().await.unwrap() != 0xff {}
+            let counted = if bytes >= TRANSFER_BYTES { bytes as u64 } else { 0 };
+            assert_eq!([line.in_flight("key"), line.in_flight("other")], [counted, 0]);
             reply(&mut socket).await;
             std::future::pending().await
         };
@@ -287,7 +294,7 @@ mod tests {
                 socket.write_all(b"x").await.unwrap();
             }
         };
-        assert_eq!(put(8 << 10, 4 << 10, trickle).await.unwrap().len(), 15);
+        assert_eq!(put(16 << 10, 8 << 10, trickle).await.unwrap().len(), 15);
     }
 
     #[tokio::test]

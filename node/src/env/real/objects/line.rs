@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::Either;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{Instant, sleep_until};
 
@@ -37,8 +38,17 @@ struct Times {
     next_piece: Instant,
     /// The time until which bytes are known or assumed to move.
     moving_until: Instant,
-    /// Number of requests that are sending.
-    senders: usize,
+    /// The requests that are sending.
+    senders: Vec<Arc<Sender>>,
+}
+
+/// A request with a large body.
+#[derive(Debug, Default)]
+pub(super) struct Sender {
+    /// The path of its URL.
+    path: String,
+    /// Number of bytes that its connection has taken.
+    pub(super) sent: AtomicU64,
 }
 
 impl Default for Line {
@@ -48,7 +58,7 @@ impl Default for Line {
             rate: u64::MAX.into(),
             is_fast: false.into(),
             turns: Arc::default(),
-            times: Times { next_piece: now, moving_until: now, senders: 0 }.into(),
+            times: Times { next_piece: now, moving_until: now, senders: Vec::new() }.into(),
         }
     }
 }
@@ -76,7 +86,7 @@ impl Line {
     pub(super) async fn pace(self: &Arc<Self>, bytes: usize) {
         let start = self.reserve(bytes);
         if start > Instant::now() {
-            let _sending = self.sending();
+            let _sending = self.sending("");
             self.move_until(start);
             sleep_until(start).await;
         }
@@ -89,9 +99,16 @@ impl Line {
     }
 
     /// Registers a sender. Once the last one has ended, no bytes are assumed to move.
-    pub(super) fn sending(self: &Arc<Self>) -> Sending {
-        self.times().senders += 1;
-        Sending(self.clone())
+    pub(super) fn sending(self: &Arc<Self>, path: &str) -> Sending {
+        let sender = Arc::new(Sender { path: path.into(), ..Sender::default() });
+        self.times().senders.push(sender.clone());
+        Sending { line: self.clone(), sender }
+    }
+
+    /// Returns the bytes that the running requests for a file name have sent.
+    pub(super) fn in_flight(&self, file_name: &str) -> u64 {
+        let times = self.times();
+        times.senders.iter().filter(|it| it.path.ends_with(file_name)).map(|it| it.sent.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the time since bytes have last moved.
@@ -103,20 +120,17 @@ impl Line {
     ///
     /// A failed request loses all its bytes. A line that fails every minute may carry one part in that time, but not two.
     pub(super) async fn turn(self: &Arc<Self>, bytes: usize) -> Turn {
-        let mut guards = (None, None);
-        if bytes >= LARGE_BYTES {
-            if !self.is_fast.load(Ordering::Relaxed) {
-                guards.0 = Some(self.turns.clone().write_owned().await);
-            }
+        let is_fast = || self.is_fast.load(Ordering::Relaxed);
+        let guard = if bytes < LARGE_BYTES {
+            None
+        } else if is_fast() {
+            Some(Either::Left(self.turns.clone().read_owned().await))
+        } else {
+            let exclusive = self.turns.clone().write_owned().await;
             // The request before this one may just have shown that the line is fast.
-            if guards.0.is_none() || self.is_fast.load(Ordering::Relaxed) {
-                guards.1 = Some(match guards.0.take() {
-                    Some(exclusive) => exclusive.downgrade(),
-                    None => self.turns.clone().read_owned().await,
-                });
-            }
-        }
-        Turn { line: self.clone(), bytes, _guards: guards }
+            Some(if is_fast() { Either::Left(exclusive.downgrade()) } else { Either::Right(exclusive) })
+        };
+        Turn { line: self.clone(), bytes, _guard: guard }
     }
 
     fn times(&self) -> MutexGuard<'_, Times> {
@@ -125,13 +139,16 @@ impl Line {
 }
 
 /// See [`Line::sending`].
-pub(super) struct Sending(Arc<Line>);
+pub(super) struct Sending {
+    line: Arc<Line>,
+    pub(super) sender: Arc<Sender>,
+}
 
 impl Drop for Sending {
     fn drop(&mut self) {
-        let mut times = self.0.times();
-        times.senders -= 1;
-        if times.senders == 0 {
+        let mut times = self.line.times();
+        times.senders.retain(|sender| !Arc::ptr_eq(sender, &self.sender));
+        if times.senders.is_empty() {
             times.moving_until = times.moving_until.min(Instant::now());
         }
     }
@@ -141,7 +158,7 @@ impl Drop for Sending {
 pub(super) struct Turn {
     line: Arc<Line>,
     bytes: usize,
-    _guards: (Option<OwnedRwLockWriteGuard<()>>, Option<OwnedRwLockReadGuard<()>>),
+    _guard: Option<Either<OwnedRwLockReadGuard<()>, OwnedRwLockWriteGuard<()>>>,
 }
 
 impl Turn {
