@@ -24,8 +24,10 @@ impl Histories {
                 CheckResult::Failure(why) => format!("cannot reach the bucket: {why}"),
                 _ => "the bucket has not replied yet".into(),
             };
-            Error::unavailable(message)
-                .hint("check the URL, the credentials and the network, or that this user may write to the directory")
+            Error::unavailable(message).hint(match self.setup.objects.address().starts_with("file:") {
+                true => "check that the directory is mounted, and that this user may write to it",
+                false => "check the URL, the credentials and the network",
+            })
         })
     }
 

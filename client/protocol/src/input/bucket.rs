@@ -39,6 +39,11 @@ pub fn warnings(url: &str) -> Vec<String> {
     } else if options.split('&').any(|option| option.starts_with("region=") && option.contains('/')) {
         warnings.push("the / in the URL's region begins no prefix; put the prefix before the ?".into());
     }
+    let endpoint = options.split('&').find_map(|option| option.strip_prefix("endpoint=")?.split_once("://"));
+    if scheme == "s3" && endpoint.is_some_and(|(_, rest)| rest.trim_end_matches('/').ends_with(&format!("/{bucket}")))
+    {
+        warnings.push(format!("the endpoint ends with the bucket's name, which is added again; remove /{bucket}"));
+    }
     if is_template(options) {
         warnings.push("a variable in the URL's options is not expanded, and is taken literally".into());
     }
@@ -73,6 +78,7 @@ mod tests {
             ("s3://acme/~/db", "\"~\" in the URL"),
             ("s3://acme/prod ?region=eu", "\"prod \" includes"),
             ("s3://acme/prod?region=eu?token=hidden", "separate options with &"),
+            ("s3://acme/prod?endpoint=https://host/acme/", "remove /acme"),
             ("s3://acme?region=eu/prod", "before the ?"),
             ("s3://acme/prod?region=${REGION}", "in the URL's options"),
         ] {

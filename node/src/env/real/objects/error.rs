@@ -19,6 +19,8 @@ const REQUEST_CHARS_MAX: usize = 160;
 const REQUEST: &str = "Error performing ";
 /// Start of the text of an error reply, which continues with `STATUS: BODY`.
 const REPLY: &str = "Server returned non-2xx status code: ";
+/// Part of the text with which `rustls` refuses a reply in plain HTTP.
+const NOT_TLS: &str = "InvalidContentType";
 
 pub(super) fn failed(error: object_store::Error) -> ObjectError {
     match &error {
@@ -87,6 +89,9 @@ fn request_and_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<(String, &'
 /// Reduces an error reply to its status, code and message. The rest of its body may repeat the request's headers,
 /// including a session token.
 fn reason(cause: &str) -> String {
+    if cause.contains(NOT_TLS) {
+        return "the server has replied without TLS; check the endpoint's scheme and port".into();
+    }
     let reply = cause.strip_prefix(REPLY).unwrap_or(cause);
     let Some(code) = element(reply, "Code") else { return reply.trim_end_matches([':', ' ']).to_owned() };
     let status = reply.split(':').next().unwrap_or_default();

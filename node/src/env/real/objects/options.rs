@@ -234,6 +234,9 @@ fn refuse_malformed(name: &str, setting: &Setting) -> Result<(), String> {
     if is_endpoint(setting) && !(is_word && is_http && Url::parse(value).is_ok()) {
         return Err(format!("{name} must have the form https://HOST:PORT or http://HOST:PORT"));
     }
+    if key.ends_with("conditional_put") && !["etag", "disabled"].contains(&value.trim()) {
+        return Err(format!("{name} must be etag or disabled"));
+    }
     if SINGLE_WORDS.iter().any(|ending| key.ends_with(ending)) && !is_word {
         return Err(format!("{name} must consist of ASCII letters, digits and punctuation"));
     }
@@ -316,6 +319,8 @@ mod tests {
             ("file://~/x", "absolute path"),
             ("s3://bucket//x", "empty part"),
             ("s3:///x", "no bucket"),
+            ("s3://bucket/x?conditional_put=disable", "etag or disabled"),
+            ("s3://bucket/x&endpoint=http://127.0.0.1:9", "first option with ?"),
         ] {
             assert!(refused(url).contains(words), "{url}: {}", refused(url));
         }

@@ -30,6 +30,7 @@ pub(super) fn split(url: &Url) -> Result<(ObjectStoreScheme, Path), String> {
         Err(_) if url.scheme() == "file" && url.has_host() => {
             Err("a file:// URL takes an absolute path, without a ~ or a variable: write file:///DIR".into())
         }
+        Err(_) if url.path().contains('&') => Err("the prefix has an &: begin the first option with ?".into()),
         Err(_) if url.path().contains("//") => Err("the prefix has an empty part: is a variable unset?".into()),
         Err(_) if !url.has_host() && url.scheme() != "file" => Err(format!("the URL names no bucket: {FORMS}")),
         Err(_) if Path::from_url_path(url.path()).is_err() => {
