@@ -144,7 +144,10 @@ pub async fn run_agent(
     let host = LinuxHost {
         installation,
         disruptions: Disruptions::new(&workload),
-        notifier: hooks.notify.is_some().then(|| Notifier::new(config.name.clone(), home.node.clone(), &state)),
+        notifier: hooks
+            .notify
+            .is_some()
+            .then(|| Notifier::new(config.name.clone(), home.node.clone(), &state, notes.is_standalone())),
         hooks: Hooks::new(hooks, &config.name, &state, workload.folder(), home, paused),
         context,
         method,

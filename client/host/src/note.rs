@@ -79,6 +79,10 @@ impl Notes {
         self
     }
 
+    pub(super) fn is_standalone(&self) -> bool {
+        self.is_standalone
+    }
+
     fn worded(&self, text: &str) -> String {
         if self.is_standalone { standalone::reword(text) } else { text.into() }
     }

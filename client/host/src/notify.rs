@@ -15,6 +15,7 @@ use cairn_client_protocol::api::Code;
 use cairn_client_protocol::api::apps::Starts;
 use cairn_client_protocol::backoff::Backoff;
 use cairn_client_requests::connection::Client;
+use cairn_client_terminal::standalone;
 use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::node::NodeName;
@@ -59,6 +60,8 @@ struct Notice<'a> {
 pub(crate) struct Notifier {
     name: Name,
     node: NodeName,
+    /// Whether the user has a bucket and no cluster. Every such machine's node has the same name.
+    is_standalone: bool,
     /// The starts that have a notice.
     starts: Cell<Starts>,
     /// The lines that wait behind `sending`.
@@ -73,10 +76,11 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    pub(crate) fn new(name: Name, node: NodeName, state: &StatePath) -> Self {
+    pub(crate) fn new(name: Name, node: NodeName, state: &StatePath, is_standalone: bool) -> Self {
         Self {
             name,
             node,
+            is_standalone,
             starts: Cell::default(),
             waiting: RefCell::default(),
             sending: RefCell::default(),
@@ -94,14 +98,23 @@ impl Notifier {
             return;
         };
         let Incident { is_takeover, former, epoch, cause } = incident;
-        let Self { name, node, .. } = self;
+        let name = &self.name;
+        let node = self.place();
         let notice = if *is_takeover {
-            let from = former.as_ref().map(|former| format!(" from {former}")).unwrap_or_default();
+            let from = former
+                .as_ref()
+                .filter(|_| !self.is_standalone)
+                .map(|former| format!(" from {former}"))
+                .unwrap_or_default();
             self.notice("takeover", format!("{node} has taken {name} over{from}: {cause}"))
         } else {
             self.notice("restart", format!("{name} is restarted on {node}: {cause}"))
         };
         self.add(&Notice { from: former.as_ref(), epoch: Some(*epoch), ..notice });
+    }
+
+    fn place(&self) -> &str {
+        if self.is_standalone { "this machine" } else { self.node.as_str() }
     }
 
     fn notice(&self, event: &'static str, message: String) -> Notice<'_> {
@@ -113,7 +126,7 @@ impl Notifier {
             kind: None,
             from: None,
             epoch: None,
-            message,
+            message: if self.is_standalone { standalone::reword(&message) } else { message },
         }
     }
 
@@ -196,12 +209,18 @@ impl Notifier {
             match &changes {
                 Ok(_) => replied_at = Instant::now(),
                 Err(error) if replied_at.elapsed() >= UNREACHABLE_MAX => {
-                    local.insert("unknown", format!("the agent of {name} on {} cannot check it: {error}", self.node));
+                    local.insert(
+                        "unknown",
+                        format!("the agent of {name} on {} cannot check it: {error}", self.place()),
+                    );
                 }
                 Err(_) => {}
             }
             if hooks.is_behind() {
-                local.insert("not_uploaded", format!("the new versions of {name} do not reach the bucket"));
+                local.insert(
+                    "not_uploaded",
+                    format!("the bucket lacks new versions of {name}: their upload fails or is slow"),
+                );
             }
             for Change { kind, has_ended, message } in
                 changes.unwrap_or_default().into_iter().chain(own.update(local, true))

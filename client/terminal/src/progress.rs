@@ -14,19 +14,28 @@ const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
 /// A progress bar that appears `QUIET` after the first report, and is cleared when dropped.
 #[derive(Default)]
-pub struct ProgressLine(Arc<Mutex<Option<TransferState>>>);
+pub struct ProgressLine {
+    transfer: Arc<Mutex<Option<TransferState>>>,
+    label: Option<&'static str>,
+}
 
 impl ProgressLine {
+    /// Returns a bar that has this label in place of its phase.
+    pub fn labelled(label: &'static str) -> Self {
+        Self { transfer: Arc::default(), label: Some(label) }
+    }
+
     /// Returns the observer to pass to the client, or `None` if stderr is not a terminal.
     pub fn observer(&self) -> Option<Observer> {
         if !std::io::stderr().is_terminal() {
             return None;
         }
-        let transfer = Arc::clone(&self.0);
+        let transfer = Arc::clone(&self.transfer);
+        let label = self.label;
         Some(Arc::new(move |step: Step| {
             if (step.total, step.done) != (0, 0) {
                 let (mut transfer, now) = (transfer.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-                transfer.get_or_insert_with(|| TransferState::new(step, now)).show(step, now);
+                transfer.get_or_insert_with(|| TransferState::new(step, now)).show(step, label, now);
             }
         }))
     }
@@ -34,7 +43,7 @@ impl ProgressLine {
 
 impl Drop for ProgressLine {
     fn drop(&mut self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.transfer.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 }
 
@@ -51,7 +60,7 @@ impl TransferState {
         Self { visible_from: now + QUIET, first: (step, now), bar: None }
     }
 
-    fn show(&mut self, step: Step, now: Instant) {
+    fn show(&mut self, step: Step, label: Option<&'static str>, now: Instant) {
         let (first, _) = self.first;
         if (step.phase, step.total > 0) != (first.phase, first.total > 0) || step.done < first.done {
             self.first = (step, now);
@@ -65,7 +74,8 @@ impl TransferState {
         // The count can exceed the total, because the bytes are sent again when a target is replaced.
         let done = if step.total > 0 { step.done.min(step.total) } else { step.done };
         // A new bar gets all its figures before it is first drawn.
-        let bar = self.bar.get_or_insert_with(|| new_bar(step).with_position(done).with_message(estimate.clone()));
+        let bar =
+            self.bar.get_or_insert_with(|| new_bar(step, label).with_position(done).with_message(estimate.clone()));
         bar.set_length(step.total);
         bar.set_position(done);
         bar.set_message(estimate);
@@ -105,12 +115,12 @@ pub fn counted(what: &'static str, total: u64) -> impl Fn(u64) {
 }
 
 /// Returns a bar for the phase of `step`. Dropping the bar clears it.
-fn new_bar(step: Step) -> ProgressBar {
-    let what = match step.phase {
+fn new_bar(step: Step, label: Option<&'static str>) -> ProgressBar {
+    let what = label.unwrap_or(match step.phase {
         Phase::Spooling => "reading",
         Phase::Sending => "sending",
         Phase::Delivering => "writing",
-    };
+    });
     // The templates use no colours, so `NO_COLOR` needs no handling.
     let template = match step.total {
         0 => "{prefix} {bytes}, {msg}",

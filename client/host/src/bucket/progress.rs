@@ -73,8 +73,12 @@ fn amounts(done: u64, total: u64) -> String {
 }
 
 /// Awaits a transfer, and shows its progress as a bar, or in lines that begin with `what`.
-pub(super) async fn showing<T>(notes: &Notes, what: &str, transfer: impl AsyncFnOnce(Option<Observer>) -> T) -> T {
-    let bar = ProgressLine::default();
+pub(super) async fn showing<T>(
+    notes: &Notes,
+    what: &'static str,
+    transfer: impl AsyncFnOnce(Option<Observer>) -> T,
+) -> T {
+    let bar = ProgressLine::labelled(what);
     if let Some(observer) = bar.observer() {
         return transfer(Some(observer)).await;
     }

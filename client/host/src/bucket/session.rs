@@ -120,10 +120,11 @@ impl<'a> Session<'a> {
         };
         let may_continue = !signals.has_ended;
         match released {
-            Ok(true) => {
+            Ok(Some(Version::NONE)) => ended,
+            Ok(Some(_)) => {
                 ended.inspect(|_| self.notes.say(Topic::Released, None, None, "the bucket has the last version"))
             }
-            Ok(false) => ended.and(Err(only_here(Error::unavailable("the agent has ended without its last save")))),
+            Ok(None) => ended.and(Err(only_here(Error::unavailable("the agent has ended without its last save")))),
             Err(error) if may_continue && error.code == Code::NotFound => Ok(End::NodeReplaced),
             Err(error) if may_continue && error.code == Code::Conflict && self.options.standby => Ok(End::Superseded),
             Err(error) if error.code == Code::Conflict => Err(error.into()),
@@ -248,13 +249,13 @@ impl<'a> Session<'a> {
     fn report(&self, trouble: Option<String>) {
         if self.is_behind.swap(trouble.is_some(), Ordering::Relaxed) != trouble.is_some() {
             let text = trouble.map(|why| format!("warning: new versions are only on this machine: {why}"));
-            self.notes.say(Topic::Waiting, None, None, text.as_deref().unwrap_or("the uploads have resumed"));
+            self.notes.say(Topic::Waiting, None, None, text.as_deref().unwrap_or("the bucket has caught up"));
         }
     }
 
-    /// Uploads the last version. Returns `false`, and keeps the head, if the agent has not released its claim: the files
+    /// Uploads the last version, and returns it. Returns `None`, and keeps the head, if the agent has not released its claim: the files
     /// may then be unsaved, or still in use.
-    async fn release(&self, lineage: &mut Lineage, is_signalled: bool) -> Result<bool, Error> {
+    async fn release(&self, lineage: &mut Lineage, is_signalled: bool) -> Result<Option<Version>, Error> {
         let client = self.node.client(self.config.settings.last_save);
         let HistoryStatus { head, is_claimed, .. } = self.status(&client).await?;
         lineage::advance(lineage, self.state, head).await;
@@ -266,7 +267,7 @@ impl<'a> Session<'a> {
             false => client.release_history(&self.config.name, is_claimed, observer).await,
         };
         showing(&self.notes, "uploading", release).await?;
-        Ok(!is_claimed)
+        Ok((!is_claimed).then_some(head))
     }
 }
 

@@ -242,7 +242,7 @@ fn offline_start_after_a_clean_stop_is_uploaded_later_unless_another_machine_has
     rename(&bucket, "store", "away");
     start(&bucket, "a", "").end().expect(2);
     let agent = start_offline("one", "two");
-    until_says(&agent, "the uploads have resumed");
+    until_says(&agent, "the bucket has caught up");
     stop(agent).expect(0);
 
     let other = resume(&bucket, "b", "", "two");

@@ -141,7 +141,7 @@ fn program_outlasts_an_outage_of_the_store_but_its_stop_fails() {
     let agent = resume(&bucket, "a", "--timeout 5s", "two");
     until_says(&agent, "only on this machine");
     rename(&bucket, "away", "store");
-    until_says(&agent, "the uploads have resumed");
+    until_says(&agent, "the bucket has caught up");
     stop(agent).expect(0);
     assert_eq!(load(&bucket, ""), "two");
 
