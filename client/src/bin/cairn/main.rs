@@ -193,7 +193,7 @@ async fn run_command(
             let _annex = args.out.as_deref().filter(|_| !args.names.is_set()).and_then(TemporaryAnnex::create);
             match args.store() {
                 Some(store) => Box::pin(bucket::load(&globals, &store, *args, output)).await,
-                None => load::run(&client, *args, output).await,
+                None => load::run(&client, *args, &[].into(), output).await,
             }
         }
         Command::Ls(args) => ls::run(&client, args, output).await,

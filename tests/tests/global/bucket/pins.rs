@@ -34,6 +34,8 @@ fn pins_outlast_other_machines_retention_and_a_repair() {
     bucket.cairn("pin app --to URL --label release=9").expect(3);
     bucket.cairn("pin app --to URL --version 9").expect(3);
     assert_eq!(bucket.cairn("pin app --to URL --label release=2").expect(0).json()["version"], 2);
+    assert_eq!(load(&bucket, "--label release=2"), "two");
+    bucket.cairn("rollback app --to URL --label release=9").expect(3);
     save(&bucket, "ten", KEEP_NOTHING);
 
     fs::remove_file(bucket.dir().join("store/names/app/head")).unwrap();

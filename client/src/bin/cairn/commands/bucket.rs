@@ -2,10 +2,11 @@
 //!
 //! A save or a load is the ordinary command, on an embedded node. `cairnd` executes the others.
 
+use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_client_files::annex::folder_beside;
 use cairn_client_host::bucket::{Coupling, EmbeddedNode, LEASE_DEFAULT, Store, ToArgs, store_warnings, with_hint};
@@ -23,6 +24,7 @@ use cairn_client_terminal::save_args::AckArg;
 use cairn_client_views::RolledBack;
 use cairn_store::name::Name;
 use cairn_store::segment::Kind;
+use cairn_store::steering::Labels;
 use clap::ValueEnum;
 
 use crate::commands::bucket_time::{self, Times};
@@ -30,7 +32,7 @@ use crate::commands::global::args::VerifyArgs;
 use crate::commands::orders::args::RollbackArgs;
 use crate::commands::save::args::SaveArgs;
 use crate::commands::save::node::NodeCache;
-use crate::commands::segments::args::{HistoryArgs, LoadArgs, WhichArgs};
+use crate::commands::segments::args::{HistoryArgs, LoadArgs, NOW, WhichArgs};
 use crate::commands::{save, segments};
 
 pub(crate) async fn save(
@@ -69,8 +71,10 @@ pub(crate) async fn take(
     let on_wait = |left: Duration| {
         output.note(format_args!("waiting {} s for another writer's lease to end", left.as_secs() + 1))
     };
-    let taken =
-        client.take_history(name, options, ProgressLine::default().observer(), on_wait).await.map_err(with_hint)?;
+    let taken = client
+        .take_history(name, options, ProgressLine::labelled("downloading").observer(), on_wait)
+        .await
+        .map_err(with_hint)?;
     // A member of an earlier release lacks this request.
     if let Ok(Some(traits)) = client.send(&CheckStore::default()).await {
         store_warnings(traits, false).for_each(|warning| output.warn(warning));
@@ -85,29 +89,33 @@ pub(crate) async fn load(
     output: &Output,
 ) -> Result<u8, Report> {
     let out = args.out.as_deref().ok_or_else(|| Report::invalid("--from URL needs --out", "add --out PATH"))?;
-    if args.claim || args.on.is_some() || args.names.prefix.is_some() || !args.which.labels.is_empty() {
-        return Err(Report::invalid("--claim, --on, --prefix and --label need a cluster", "omit them, or --from"));
+    if args.claim || args.on.is_some() || args.names.prefix.is_some() {
+        return Err(Report::invalid("--claim, --on and --prefix need a cluster", "omit them, or --from"));
     }
     // The disk of the output is the likeliest to have room.
     let parent = match destination::is_stdout(out) || destination::is_null(out) {
         true => std::env::temp_dir(),
         false => folder_beside(destination::around_working_dir(out).as_deref().unwrap_or(out)),
     };
+    let choices = choose(store, &args.names.names, &args.which, globals.timeout()).await?;
+    args.which = WhichArgs::default();
     let node = EmbeddedNode::reading(store, &parent).await?;
     let client = node.client(globals.timeout());
-    let choice = take_choice(&mut args.which);
-    for name in &args.names.names {
-        let read = client.read_history(name, choice, ProgressLine::default().observer()).await;
-        read.map_err(bucket_time::explain(name, choice))?;
-        bucket_time::note_loaded(&client, name, choice, output).await?;
+    let mut downloads = BTreeMap::new();
+    for (name, which) in choices {
+        let begun = Instant::now();
+        let read = client.read_history(&name, which, ProgressLine::labelled("downloading").observer()).await;
+        read.map_err(bucket_time::explain(&name, which))?;
+        bucket_time::note_loaded(&client, &name, which, output).await?;
+        downloads.insert(name, begun.elapsed());
     }
-    segments::load::run(&client, args, output).await
+    segments::load::run(&client, args, &downloads, output).await
 }
 
 pub(crate) async fn rollback(
     globals: &Globals,
     store: &Store,
-    mut args: RollbackArgs,
+    args: RollbackArgs,
     output: &Output,
 ) -> Result<u8, Report> {
     let node = EmbeddedNode::writing(
@@ -120,12 +128,12 @@ pub(crate) async fn rollback(
     )
     .await?;
     let client = node.client(globals.timeout());
-    let which = take_choice(&mut args.which);
-    for name in &args.names.names {
-        store.check_parts(name, which, globals.timeout()).await?;
+    let choices = choose(store, &args.names.names, &args.which, globals.timeout()).await?;
+    for (name, which) in &choices {
+        store.check_parts(name, *which, globals.timeout()).await?;
     }
-    let options = TakeOptions { roll_back_to: Some(which), replace: true, ..TakeOptions::default() };
-    for name in &args.names.names {
+    for &(ref name, which) in &choices {
+        let options = TakeOptions { roll_back_to: Some(which), replace: true, ..TakeOptions::default() };
         let times = Times::read(store, name, which, output).await?;
         let taken = take(&client, name, options, output).await;
         let Taken { epoch, head, imported, .. } = taken.map_err(bucket_time::explain(name, which))?;
@@ -137,8 +145,25 @@ pub(crate) async fn rollback(
     Ok(0)
 }
 
-fn take_choice(which: &mut WhichArgs) -> Which {
-    which.version.take().map(Which::Number).or(which.at.take().map(Which::At)).unwrap_or(Which::Newest)
+/// Returns each name with its version. Fails if any of them has no version with the labels.
+async fn choose(
+    store: &Store,
+    names: &[Name],
+    args: &WhichArgs,
+    timeout: Duration,
+) -> Result<Vec<(Name, Which)>, Report> {
+    let labels = Labels::from_iter(args.labels.iter().cloned());
+    let mut all = Vec::new();
+    for name in names {
+        let which = match (args.version, args.at) {
+            (Some(version), _) => Which::Number(version),
+            (_, Some(time)) => Which::At(time),
+            _ if labels.is_empty() => Which::Newest,
+            _ => Which::Number(store.find(name, NOW, &labels, timeout).await?),
+        };
+        all.push((name.clone(), which));
+    }
+    Ok(all)
 }
 
 pub(crate) async fn history(globals: &Globals, store: &Store, args: &HistoryArgs) -> Result<u8, Report> {

@@ -92,7 +92,7 @@ pub(crate) struct RollbackArgs {
     #[arg(long, value_name = "PATH", value_parser = path(), group = "which", conflicts_with = "prefix")]
     pub(crate) files: Option<PathBuf>,
     /// Roll back the history in this bucket or directory, without a cluster. Stop its agent first.
-    #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with_all = ["prefix", "labels"])]
+    #[arg(long, value_name = "URL", value_parser = store_url, conflicts_with = "prefix")]
     to: Option<String>,
     /// With --to: the data has no encryption key.
     #[arg(long, requires = "to")]

@@ -38,7 +38,7 @@ pub(crate) struct NamesArgs {
 }
 
 /// The choice of a version, by its number, its labels or its time.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "which", multiple = false)]
 pub(crate) struct WhichArgs {
     /// Number of the version.

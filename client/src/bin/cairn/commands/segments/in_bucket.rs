@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cairn_client_host::bucket::{Removal, Store};
+use cairn_client_protocol::api::history::Which;
 use cairn_client_terminal::confirm::confirm;
 use cairn_client_terminal::output::Output;
 use cairn_client_terminal::report::Report;
@@ -10,6 +11,7 @@ use cairn_client_views as views;
 use cairn_store::name::Name;
 use cairn_store::segment::Version;
 
+use crate::commands::bucket_time::{self, Times};
 use crate::commands::segments::args::{NOW, NamesArgs, PinArgs, RmArgs, UnpinArgs, WhichArgs};
 use crate::commands::segments::names::for_each;
 use crate::commands::segments::rm::{confirm_all, pin_warning};
@@ -19,7 +21,7 @@ pub(crate) async fn pin(store: &Store, args: PinArgs, timeout: Duration, output:
         store.pin(&name, version.unwrap_or_default(), timeout).await?;
         output.print(&views::Pinned { name: &name, version, pinned: true })
     };
-    for_each(resolve_versions(store, args.names, &args.which, timeout).await?, output, pin).await
+    for_each(resolve_versions(store, args.names, &args.which, timeout, output).await?, output, pin).await
 }
 
 pub(crate) async fn unpin(store: &Store, args: UnpinArgs, timeout: Duration, output: &Output) -> Result<u8, Report> {
@@ -27,7 +29,7 @@ pub(crate) async fn unpin(store: &Store, args: UnpinArgs, timeout: Duration, out
         store.unpin(&name, version, timeout).await?;
         output.print(&views::Pinned { name: &name, version, pinned: false })
     };
-    for_each(resolve_versions(store, args.names, &args.which, timeout).await?, output, unpin).await
+    for_each(resolve_versions(store, args.names, &args.which, timeout, output).await?, output, unpin).await
 }
 
 /// Returns the names, each with the version that `which` selects. Fails if any of them has no such labels or time.
@@ -36,13 +38,17 @@ async fn resolve_versions(
     names: NamesArgs,
     which: &WhichArgs,
     timeout: Duration,
+    output: &Output,
 ) -> Result<Vec<(Name, Option<Version>)>, Report> {
     let mut all = Vec::new();
     for name in names.names {
         let mut version = which.version;
         if which.at.is_some() || !which.labels.is_empty() {
             let labels = which.labels.iter().cloned().collect();
-            version = Some(store.find(&name, which.at.unwrap_or(NOW), &labels, timeout).await?);
+            let choice = which.at.map_or(Which::Newest, Which::At);
+            let found = store.find(&name, which.at.unwrap_or(NOW), &labels, timeout).await;
+            let found = *version.insert(found.map_err(bucket_time::explain(&name, choice))?);
+            Times::read(store, &name, choice, output).await?.note(&name, found, output);
         }
         all.push((name, version));
     }

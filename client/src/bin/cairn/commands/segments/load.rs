@@ -1,11 +1,11 @@
 //! `cairn load`
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::{PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_client_files::replaced::Replaced;
 use cairn_client_protocol::api::Loaded;
@@ -48,7 +48,13 @@ impl Write for Stdout {
     }
 }
 
-pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Result<u8, Report> {
+/// `downloads` has the time that each name has taken to reach the node, if the caller has fetched it from a bucket.
+pub(crate) async fn run(
+    client: &Client,
+    args: LoadArgs,
+    downloads: &BTreeMap<Name, Duration>,
+    output: &Output,
+) -> Result<u8, Report> {
     let is_set = args.names.is_set();
     if is_set && args.out.as_deref().is_some_and(destination::is_stdout) {
         return Err(Report::invalid("several names cannot be written to standard output", "give --out a directory"));
@@ -61,7 +67,8 @@ pub(crate) async fn run(client: &Client, args: LoadArgs, output: &Output) -> Res
             args.request_id = args.request_id.map(|id| id.step(name.as_str()));
             args.out = args.out.map(|out| place_in(out, &name, &names)).transpose()?;
         }
-        load(client, name, version, args, output).await
+        let download = downloads.get(&name).copied().unwrap_or_default();
+        load(client, name, version, args, download, output).await
     };
     for_each(versions, output, each).await
 }
@@ -101,6 +108,7 @@ async fn load(
     name: Name,
     version: Option<Version>,
     args: LoadArgs,
+    download: Duration,
     output: &Output,
 ) -> Result<(), Report> {
     let start = Instant::now();
@@ -173,7 +181,7 @@ async fn load(
         _ => Some(loaded.path.clone()).filter(|path| deliver::has_own_file(path)),
     };
     let stored = client.stored_form(&loaded, args.on).await;
-    let view = views::Loaded::new(&loaded, stored, path.as_deref(), shown.as_deref(), start.elapsed());
+    let view = views::Loaded::new(&loaded, stored, path.as_deref(), shown.as_deref(), download + start.elapsed());
     if to_stdout {
         output.print_to_stderr(&view)?
     } else {
