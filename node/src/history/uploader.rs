@@ -2,7 +2,6 @@
 //!
 //! The uploader takes the head when it first needs it. After any sign of another writer, it reads the tip and decides again.
 
-mod ancestor;
 mod pins;
 mod safety;
 mod unfinished;
@@ -129,8 +128,7 @@ impl Uploader {
     /// Uploads the newest version.
     pub(super) async fn upload(&self) -> Result<(), Error> {
         let _uploading = self.uploading.lock().await;
-        let upload = async { if self.leave_to_ancestor().await? { Ok(()) } else { self.append_newest().await } };
-        self.report(Duty::Upload, upload.await)
+        self.report(Duty::Upload, self.append_newest().await)
     }
 
     /// Acknowledges the uploads, and renews the head's lease.

@@ -90,21 +90,6 @@ fn new_cluster_restores_a_sealed_backup_with_later_uploads_and_continues_the_his
 }
 
 #[test]
-fn former_cluster_keeps_its_histories_through_a_drill_that_only_loads() {
-    let bucket = Bucket::in_directory();
-    let former = node_with(&bucket, &bucket.key_file(), "1h");
-    save(&former, "app", "one", "--ack global");
-    let drill = node_with(&bucket, &bucket.key_file(), "1h");
-    cairn(&drill, "global adopt --yes").expect(0);
-    cairn(&drill, "cluster recovery --end --yes").expect(0);
-    let backlog = || cairn(&drill, "global status").json()["waiting"].as_u64();
-    until("the history is known to have the version", || (backlog() == Some(0)).then_some(()));
-    assert_eq!(load(&drill, "app"), "one");
-    save(&former, "app", "two", "--ack global");
-    assert_eq!(super::load(&bucket, ""), "two");
-}
-
-#[test]
 fn histories_alone_restore_a_cluster_that_has_no_backup() {
     let bucket = Bucket::in_directory();
     let former = node_with(&bucket, &bucket.key_file(), "1h");
