@@ -47,7 +47,7 @@ impl Histories {
         let recorded = self.draft_records().await.clone();
         let is_orphaned = |state: &State, id| !state.segments.contains_key(&id);
         let local = self.cluster.now().state;
-        if !recorded.keys().any(|id| is_orphaned(&local, *id)) {
+        if self.tier().is_err() || !recorded.keys().any(|id| is_orphaned(&local, *id)) {
             return;
         }
         // After a restart, the local state may be outdated.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use cairn_client_protocol::api::Error;
 use cairn_node_history::{Lane, Writer};
-use cairn_store::segment::Version;
+use cairn_store::segment::{Version, VersionRecord};
 
 use super::{Duty, Uploader};
 use crate::history::pins::user_pins;
@@ -60,7 +60,8 @@ impl Uploader {
         let state = self.node.cluster.now().state;
         let source = Source::open(&self.node, &state, self.segment_in(&state)?, version).await;
         let snapshot = source.as_ref().ok().map(Source::snapshot);
-        if snapshot.is_none() {
+        let is_here = |record: &VersionRecord| record.durable().any(|copy| copy.node == self.node.cluster.me());
+        if state.version(self.segment, version).is_none_or(|record| !is_here(record)) {
             writer.discard(Lane::Pin).await;
         }
         let is_pinned = self.check(writer.pin_earlier(version, snapshot.as_ref()).await)?;

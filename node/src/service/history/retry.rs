@@ -64,18 +64,17 @@ mod tests {
     use super::*;
     use crate::env::real::SystemClock;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn upload_outlasts_any_number_of_drops_only_while_it_advances() {
         for (is_resumed, expected) in [(true, 10), (false, 2)] {
-            let clock = SystemClock::default();
             let attempts = AtomicU64::new(0);
             let upload = async || {
-                clock.sleep(Duration::from_secs(60)).await;
                 if attempts.fetch_add(1, Ordering::Relaxed) < 9 { Err(Error::unavailable("dropped")) } else { Ok(()) }
             };
             let position = || Some(if is_resumed { attempts.load(Ordering::Relaxed) } else { 1 });
-            let wait = Duration::from_secs(30);
-            let result = retry_while_advancing(&clock, wait, position, &|| upload().boxed()).await;
+            // Each back-off outlasts the wait.
+            let wait = Duration::from_millis(1);
+            let result = retry_while_advancing(&SystemClock::default(), wait, position, &|| upload().boxed()).await;
             assert_eq!((result.is_ok(), attempts.into_inner()), (is_resumed, expected));
         }
     }
