@@ -23,8 +23,8 @@ use super::Service;
 use super::errors::{answer, no_such_name};
 use crate::history::{Histories, HistoryRole, Wanted, download, no_history};
 use crate::support::jobs::Meter;
-use retry::retry;
 pub(super) use retry::retry_upload;
+use retry::{retry, retry_while_advancing};
 use take::Take;
 
 impl Service {
@@ -46,7 +46,11 @@ impl Service {
                 has_recorded_start: false.into(),
                 has_read_tip: false.into(),
             };
-            let taken = match retry(&service.core.env, request.wait, &|| take.attempt().boxed()).await {
+            // An import registers a segment with a later id. Its download may have outlasted the wait.
+            let position = || service.segment(&request.name).ok().map(|segment| segment.id);
+            let attempt = || take.attempt().boxed();
+            let taken = match retry_while_advancing(&*service.core.env.clock, request.wait, position, &attempt).await
+            {
                 Err(error) => take.continue_offline(error).boxed().await,
                 taken => taken,
             };

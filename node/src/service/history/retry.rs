@@ -28,8 +28,8 @@ pub(in crate::service) async fn retry_upload(
     retry_while_advancing(&*env.clock, wait, || uploader.position(), work).await
 }
 
-/// Only a position beyond all earlier ones counts, so an upload that keeps starting over ends too.
-async fn retry_while_advancing<T, P: Ord>(
+/// Works like [`retry`], but begins the wait again whenever `position` exceeds all its earlier results.
+pub(super) async fn retry_while_advancing<T, P: Ord>(
     clock: &dyn Clock,
     wait: Duration,
     position: impl Fn() -> Option<P>,
