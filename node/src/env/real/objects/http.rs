@@ -153,15 +153,18 @@ fn stalled(time: Duration) -> HttpError {
 
 /// Returns the error with the kind by which `object_store` decides on a retry.
 fn classify(error: reqwest::Error) -> HttpError {
-    let is_closed =
-        |cause: &hyper::Error| cause.is_closed() || cause.is_incomplete_message() || cause.is_body_write_aborted();
+    // MinIO resets a connection after a reply for which it has not read the body. The next request may have taken it.
+    let is_closed = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<hyper::Error>() {
+        Some(cause) => cause.is_closed() || cause.is_incomplete_message() || cause.is_body_write_aborted(),
+        None => cause
+            .downcast_ref::<io::Error>()
+            .is_some_and(|cause| matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)),
+    };
     let kind = match &error {
         error if error.is_builder() || error.is_redirect() => HttpErrorKind::InvalidRequest,
         error if error.is_timeout() => HttpErrorKind::Timeout,
         error if error.is_connect() => HttpErrorKind::Connect,
-        error if super::error::chain(error).filter_map(|cause| cause.downcast_ref()).any(is_closed) => {
-            HttpErrorKind::Request
-        }
+        error if super::error::chain(error).any(is_closed) => HttpErrorKind::Request,
         _ => HttpErrorKind::Interrupted,
     };
     HttpError::new(kind, error.without_url())
@@ -295,6 +298,12 @@ mod tests {
             }
         };
         assert_eq!(put(16 << 10, 8 << 10, trickle).await.unwrap().len(), 15);
+    }
+
+    #[tokio::test]
+    async fn reset_before_the_reply_is_of_a_kind_that_is_always_retried() {
+        let reset = async |socket: &mut TcpStream| rustix::net::connect_unspec(&*socket).unwrap();
+        assert_eq!(put(10, u64::MAX, reset).await.unwrap_err().kind(), HttpErrorKind::Request);
     }
 
     #[tokio::test]
