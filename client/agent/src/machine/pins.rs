@@ -53,6 +53,8 @@ pub(super) struct Good {
     substitute: Option<Version>,
     /// Whether a version that may be partially written is being saved, or was saved after `whole`.
     unfinished: bool,
+    /// The base when this ownership first saved such a version.
+    before_unfinished: Option<Version>,
     /// Pinned by this agent.
     own: BTreeSet<Version>,
     /// Possibly pinned by this agent: the request has had no reply.
@@ -146,7 +148,8 @@ impl Good {
 
     /// Records that a command starts from this version or, unless `exact`, from a state that has changed since.
     pub(super) fn set_base(&mut self, version: Option<Version>, exact: bool) {
-        if exact && self.unfinished && self.whole.is_none() && self.inherited.is_empty() {
+        let is_first = self.inherited.is_empty() || self.base == self.before_unfinished;
+        if exact && self.unfinished && self.whole.is_none() && is_first {
             // The earlier base is the last version that is not a cut.
             self.inherited.extend(self.base.filter(|base| Some(*base) < version));
         }
@@ -167,6 +170,7 @@ impl Good {
         self.before_crash = None;
         self.skipped = None;
         self.inherited.clear();
+        self.before_unfinished = None;
         self.exact
     }
 
@@ -211,6 +215,7 @@ impl Good {
     /// Records that the next version may be partially written.
     pub(super) fn expect_unfinished(&mut self) {
         self.unfinished = true;
+        self.before_unfinished = self.before_unfinished.or(self.base);
     }
 
     /// Records a version that was saved while no process had the file open for writing.
